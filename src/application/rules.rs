@@ -101,7 +101,7 @@ impl Rules {
     }
 
     /// Returns whether two binaries run the same state machine, in any version. An empty name matches every name.
-    pub(crate) fn is_same_machine(&self, other: &Rules) -> bool {
+    pub(crate) fn is_same_state_machine(&self, other: &Rules) -> bool {
         let is_either_unnamed = self.name.is_empty() || other.name.is_empty();
         is_either_unnamed || self.has_or_had_name(&other.name) || other.has_or_had_name(&self.name)
     }
@@ -316,7 +316,7 @@ mod tests {
         let new = Rules::new("shop", 2..=2).formerly("map");
         let active = RulesInForce::new("map", 2);
         assert_eq!(new.check(&active), Ok(()));
-        assert!(old.is_same_machine(&new) && new.is_same_machine(&old));
+        assert!(old.is_same_state_machine(&new) && new.is_same_state_machine(&old));
         assert_eq!(
             new.next_version(Some(&active), &[Some(&new), Some(&old)], false),
             NextVersion::Unsupported(RulesInForce::new("shop", 2))
@@ -325,7 +325,7 @@ mod tests {
             new.next_version(Some(&active), &[Some(&new)], false),
             NextVersion::Ready(RulesInForce::new("shop", 2))
         );
-        assert!(!old.is_same_machine(&Rules::new("store", 1..=2)));
-        assert!(old.is_same_machine(&Rules::default()));
+        assert!(!old.is_same_state_machine(&Rules::new("store", 1..=2)));
+        assert!(old.is_same_state_machine(&Rules::default()));
     }
 }

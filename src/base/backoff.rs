@@ -18,7 +18,7 @@ impl Backoff {
     }
 
     /// Returns the delay that follows `previous`, which is zero before the first failure.
-    pub(crate) fn after(self, previous: Duration) -> Duration {
+    pub(crate) fn delay_after(self, previous: Duration) -> Duration {
         previous.saturating_mul(2).max(self.min).min(self.max)
     }
 
@@ -44,7 +44,7 @@ mod tests {
     fn delay_doubles_from_the_minimum_to_the_maximum() {
         let mut delay = Duration::ZERO;
         for (retries, seconds) in (0..).zip([3, 6, 12, 20, 20]) {
-            delay = BACKOFF.after(delay);
+            delay = BACKOFF.delay_after(delay);
             assert_eq!(delay, Duration::from_secs(seconds));
             assert_eq!(BACKOFF.after_retries(retries), delay);
         }
@@ -52,7 +52,7 @@ mod tests {
 
     #[test]
     fn many_failures_do_not_overflow() {
-        assert_eq!(BACKOFF.after(Duration::MAX), BACKOFF.max);
+        assert_eq!(BACKOFF.delay_after(Duration::MAX), BACKOFF.max);
         assert_eq!(BACKOFF.after_retries(u32::MAX), BACKOFF.max);
     }
 }

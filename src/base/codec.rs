@@ -56,7 +56,7 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 ///
 /// Panics like [`encode`].
 pub fn encode_into<T: Serialize>(value: &T, bytes: &mut Vec<u8>) {
-    write(value, bytes);
+    encode_into_buffer(value, bytes);
 }
 
 /// Encodes a value of a user's type, which bincode may be unable to encode.
@@ -154,12 +154,12 @@ impl bincode::enc::write::Writer for BoundedWriter {
 ///
 /// As [`encode`].
 pub(crate) fn encode_shared<T: Serialize>(value: &T, buffer: &mut BytesMut) -> Bytes {
-    write(value, buffer);
+    encode_into_buffer(value, buffer);
     buffer.split().freeze()
 }
 
 /// Like [`encode_into`], for any kind of buffer.
-pub(crate) fn write<T: Serialize>(value: &T, buffer: &mut impl BufMut) {
+pub(crate) fn encode_into_buffer<T: Serialize>(value: &T, buffer: &mut impl BufMut) {
     bincode::serde::encode_into_writer(value, AppendingWriter { buffer }, FORMAT)
         .expect("bincode can encode the type, which needs no `serde(flatten)`");
 }
@@ -200,7 +200,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
 ///
 /// Fails unless the bytes begin with a value of this type.
 pub fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), CodecError> {
-    decode_borrowed_prefix(bytes)
+    decode_state_prefix(bytes)
 }
 
 /// Decodes a trusted value that may be larger than any message, such as the state of a state machine.
@@ -209,7 +209,7 @@ pub fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), Co
 ///
 /// Fails unless the bytes are exactly one value of this type.
 pub fn decode_state<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, CodecError> {
-    let (value, value_length) = decode_borrowed_prefix(bytes)?;
+    let (value, value_length) = decode_state_prefix(bytes)?;
     if value_length == bytes.len() {
         Ok(value)
     } else {
@@ -218,9 +218,7 @@ pub fn decode_state<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, CodecE
 }
 
 /// Like [`decode_state`], for a value at the start of `bytes`. Also returns its encoded length.
-pub(crate) fn decode_borrowed_prefix<'a, T: Deserialize<'a>>(
-    bytes: &'a [u8],
-) -> Result<(T, usize), CodecError> {
+pub(crate) fn decode_state_prefix<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<(T, usize), CodecError> {
     decode_within(bytes, STATE_BYTES_MAX)
 }
 

@@ -18,7 +18,7 @@ use crate::base::primitives::to_u64;
 use crate::base::sorted_map::SortedMap;
 
 /// Bytes by which a quiet flow may be ahead of its share.
-const QUIET_BYTES: u64 = 16 * 1024;
+const QUIET_LEAD_BYTES_MAX: u64 = 16 * 1024;
 /// The item of a quiet flow is delayed by its size divided by this, so that the smaller of two such items leaves first.
 const QUIET_DELAY_DIVISOR: u64 = 1024;
 
@@ -89,10 +89,11 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
         self.sequence += 1;
         let end = self.advance_flow_end(flow, to_u64(bytes));
         let start = end - to_u64(bytes);
-        let is_quiet =
-            may_be_quiet && start <= self.virtual_time + QUIET_BYTES && !self.item_counts.contains_key(&flow);
+        let is_quiet = may_be_quiet
+            && start <= self.virtual_time + QUIET_LEAD_BYTES_MAX
+            && !self.item_counts.contains_key(&flow);
         let departure_time = if is_quiet {
-            let quiet_delay = QUIET_BYTES + to_u64(bytes) / QUIET_DELAY_DIVISOR;
+            let quiet_delay = QUIET_LEAD_BYTES_MAX + to_u64(bytes) / QUIET_DELAY_DIVISOR;
             end.min(start + quiet_delay)
         } else {
             end

@@ -146,7 +146,7 @@ pub(crate) const TIME_ANNOUNCEMENTS: u16 = 5;
 /// A system key stays attached to its session when it is overwritten.
 pub(crate) const OVERWRITE_KEEPS_SESSION: u16 = 5;
 /// The nesting of a typed command is limited.
-pub(crate) const DEPTH_LIMIT: u16 = 5;
+pub(crate) const COMMAND_DEPTH_LIMIT: u16 = 5;
 /// The admission of a joining node can be corrected, and its expiry postponed.
 pub(crate) const ADMISSION_UPDATES: u16 = 5;
 /// The cluster has an ID.
@@ -162,7 +162,7 @@ pub const ACCESS_CHANGES: u16 = 6;
 /// that follow `Delete`.
 pub const FENCING: u16 = 6;
 /// A replica remembers the producers of deleted batches, so that deduplication survives a deletion.
-pub(crate) const TOMBSTONES: u16 = 6;
+pub(crate) const PRODUCER_TOMBSTONES: u16 = 6;
 /// The cluster has a lineage, which distinguishes it from its own recoveries and restores.
 pub(crate) const LINEAGE: u16 = 6;
 /// A restricted client has a quota of sessions.
@@ -190,7 +190,7 @@ pub(crate) const COEXISTING_GENERATIONS: u16 = 7;
 /// An encoded message can name the lineage of its sender.
 pub(crate) const MESSAGE_LINEAGE: u16 = 7;
 /// The replication factor of a topic can change.
-pub(crate) const FACTOR_CHANGES: u16 = 7;
+pub(crate) const REPLICATION_FACTOR_CHANGES: u16 = 7;
 /// A minority of the replicas of a new partition can be on inactive nodes.
 pub(crate) const INACTIVE_REPLICAS: u16 = 7;
 /// A draining node gets no new replica.

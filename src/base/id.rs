@@ -15,10 +15,10 @@ use serde::{Deserialize, Serialize};
 use super::redact::redact;
 
 /// Maximum length of a DNS label in bytes (RFC 1035 §2.3.4).
-const DNS_LABEL_MAX: usize = 63;
+const DNS_LABEL_BYTES_MAX: usize = 63;
 
 /// Maximum length of a DNS name in bytes.
-const DNS_NAME_MAX: usize = 255;
+const DNS_NAME_BYTES_MAX: usize = 255;
 
 /// ID of a node. It is never zero, and is never reused after the node was removed.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
@@ -179,7 +179,7 @@ impl PartitionId {
     const TOMBSTONE_LOG_BIT: u32 = 1 << 31;
 
     /// Returns the ID under which a store keeps the [tombstone log](crate::partition::log#tombstones) of this partition.
-    pub(crate) fn tombstones(self) -> PartitionId {
+    pub(crate) fn tombstone_log_id(self) -> PartitionId {
         PartitionId { number: self.number | PartitionId::TOMBSTONE_LOG_BIT, ..self }
     }
 
@@ -220,7 +220,7 @@ impl FromStr for ClusterName {
     fn from_str(text: &str) -> Result<ClusterName, NameError> {
         let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
 
-        let has_valid_length = (1..=DNS_LABEL_MAX).contains(&text.len());
+        let has_valid_length = (1..=DNS_LABEL_BYTES_MAX).contains(&text.len());
         let has_outer_hyphen = text.starts_with('-') || text.ends_with('-');
         if !has_valid_length || has_outer_hyphen || !text.bytes().all(is_allowed) {
             return Err(NameError::Cluster(redact(text)));
@@ -278,7 +278,7 @@ impl FromStr for PeerName {
         let port: u16 = port.parse().map_err(|_| invalid_address())?;
         let is_bracketed = host.starts_with('[') && host.ends_with(']');
         let is_valid_host =
-            host.len() <= DNS_NAME_MAX && !host.is_empty() && !host.contains(char::is_whitespace);
+            host.len() <= DNS_NAME_BYTES_MAX && !host.is_empty() && !host.contains(char::is_whitespace);
         let is_ipv6_without_brackets = host.contains(':') && !is_bracketed;
         if port == 0 || !is_valid_host || is_ipv6_without_brackets {
             return Err(invalid_address());

@@ -60,7 +60,7 @@ pub trait Disguise: Send + Sync {
 
 thread_local! {
     /// The redactor of the innermost call of [`disguised`] on this thread.
-    static ACTIVE_DISGUISE: RefCell<Option<Arc<dyn Disguise>>> = const { RefCell::new(None) };
+    static ACTIVE_REDACTOR: RefCell<Option<Arc<dyn Disguise>>> = const { RefCell::new(None) };
 }
 
 /// Runs `work`, with `redactor` replacing every payload that it serializes on this thread.
@@ -70,10 +70,10 @@ pub fn disguised<T>(redactor: Arc<dyn Disguise>, work: impl FnOnce() -> T) -> T 
     }
     impl Drop for RestoreOnDrop {
         fn drop(&mut self) {
-            ACTIVE_DISGUISE.set(self.previous.take());
+            ACTIVE_REDACTOR.set(self.previous.take());
         }
     }
-    let _restore = RestoreOnDrop { previous: ACTIVE_DISGUISE.replace(Some(redactor)) };
+    let _restore = RestoreOnDrop { previous: ACTIVE_REDACTOR.replace(Some(redactor)) };
     work()
 }
 
@@ -83,7 +83,7 @@ fn serialize_redacted<S: Serializer>(
     serializer: S,
     redact: impl FnOnce(&dyn Disguise, &[u8]) -> Cover,
 ) -> Result<S::Ok, S::Error> {
-    ACTIVE_DISGUISE.with_borrow(|active_redactor| match active_redactor {
+    ACTIVE_REDACTOR.with_borrow(|active_redactor| match active_redactor {
         None => serializer.serialize_bytes(bytes),
         Some(redactor) => serializer.serialize_bytes(redact(redactor.as_ref(), bytes).as_ref()),
     })
@@ -116,7 +116,7 @@ pub(crate) fn part<S: Serializer>(bytes: &impl AsRef<[u8]>, serializer: S) -> Re
 
 /// Serializes the checksum of a snapshot.
 pub(crate) fn checksum<S: Serializer>(checksum: &u64, serializer: S) -> Result<S::Ok, S::Error> {
-    let redacted_checksum = ACTIVE_DISGUISE.with_borrow(|active_redactor| match active_redactor {
+    let redacted_checksum = ACTIVE_REDACTOR.with_borrow(|active_redactor| match active_redactor {
         None => *checksum,
         Some(redactor) => redactor.checksum(*checksum),
     });
@@ -125,7 +125,7 @@ pub(crate) fn checksum<S: Serializer>(checksum: &u64, serializer: S) -> Result<S
 
 /// Returns a state machine's text, such as an error message, or its replacement while a redactor is active.
 pub(crate) fn redacted_text(text: &str) -> &str {
-    ACTIVE_DISGUISE.with_borrow(|active_redactor| match active_redactor {
+    ACTIVE_REDACTOR.with_borrow(|active_redactor| match active_redactor {
         None => text,
         Some(redactor) => redactor.text(),
     })

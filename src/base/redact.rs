@@ -11,17 +11,19 @@ use core::ops::Range;
 use std::path::{Path, PathBuf};
 
 /// Text that stands for a key, or for a PEM section that may be one.
-pub(crate) const KEY_PLACEHOLDER: &str = "<key material>";
+pub(crate) const PRIVATE_KEY_PLACEHOLDER: &str = "<key material>";
 
 /// Returns `text` with placeholders instead of private keys and join tokens.
 ///
 /// It drops everything from the first to the last sign of a key, whatever separates the lines of that key.
 #[must_use]
 pub fn redact(text: &str) -> String {
-    match find_key(text) {
-        Some(key_range) => {
-            redact_tokens(&format!("{}{KEY_PLACEHOLDER}{}", &text[..key_range.start], &text[key_range.end..]))
-        }
+    match find_private_key(text) {
+        Some(key_range) => redact_tokens(&format!(
+            "{}{PRIVATE_KEY_PLACEHOLDER}{}",
+            &text[..key_range.start],
+            &text[key_range.end..]
+        )),
         None => redact_tokens(text),
     }
 }
@@ -35,7 +37,7 @@ pub(crate) fn redact_path(path: &Path) -> PathBuf {
 }
 
 /// Returns the part of `text` that looks like a key in PEM, base64, hexadecimal or DER.
-pub(crate) fn find_key(text: &str) -> Option<Range<usize>> {
+pub(crate) fn find_private_key(text: &str) -> Option<Range<usize>> {
     let mut suspicious_ranges = Vec::new();
     for marker in PEM_MARKERS {
         suspicious_ranges.extend(text.match_indices(marker).map(|(start, _)| start..start + marker.len()));
@@ -190,8 +192,8 @@ mod tests {
 
     #[test]
     fn hexadecimal_and_binary_keys_are_redacted() {
-        assert_eq!(redact(&"302e0201".repeat(12)), KEY_PLACEHOLDER);
-        assert_eq!(redact(&String::from_utf8_lossy(b"\xffa\xfeb\xfdc\xfcd\xfb")), KEY_PLACEHOLDER);
+        assert_eq!(redact(&"302e0201".repeat(12)), PRIVATE_KEY_PLACEHOLDER);
+        assert_eq!(redact(&String::from_utf8_lossy(b"\xffa\xfeb\xfdc\xfcd\xfb")), PRIVATE_KEY_PLACEHOLDER);
     }
 
     #[test]

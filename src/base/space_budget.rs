@@ -29,7 +29,7 @@ impl SpaceBudget {
     ///
     /// It falls from 1 MiB to 1 KiB while the first fifth of the budget is used, and to 1 byte over the rest. Inserts have to
     /// stop early, because a follower that lags reports its limit late.
-    pub(crate) fn command_limit(self) -> u64 {
+    pub(crate) fn command_bytes_max(self) -> u64 {
         let total_bytes = self.left.saturating_add(self.used);
         if total_bytes == 0 {
             return 0;

@@ -54,7 +54,7 @@ impl From<Failure> for ClientError {
     fn from(failure: Failure) -> ClientError {
         match failure {
             Failure::NotSent(reason) => ClientError::Unavailable(reason),
-            Failure::Refused(reason) => ClientError::refused(&reason),
+            Failure::Refused(reason) => ClientError::certificate_refused(&reason),
             Failure::Lost(reason) => ClientError::Unknown(reason),
             Failure::TooLarge(length) => too_large_error(length, REQUEST_BYTES_MAX),
         }
@@ -132,7 +132,7 @@ impl RequestEffect {
         match request {
             NodeRequest::ChangePolicy(_)
             | NodeRequest::EndSessions(_)
-            | NodeRequest::SetFactor(_)
+            | NodeRequest::SetReplicationFactor(_)
             | NodeRequest::Enroll(EnrollmentRequest::Change(_)) => RequestEffect::Idempotent,
             NodeRequest::Health
             | NodeRequest::Snapshot
@@ -140,11 +140,11 @@ impl RequestEffect {
             | NodeRequest::Enroll(_)
             | NodeRequest::AwaitApplied(_)
             | NodeRequest::Export(..)
-            | NodeRequest::ScrubRate(_)
-            | NodeRequest::Priority(_)
+            | NodeRequest::SetScrubRate(_)
+            | NodeRequest::SetPriority(_)
             | NodeRequest::Policy
             | NodeRequest::Access(_)
-            | NodeRequest::Moves
+            | NodeRequest::ListMoves
             | NodeRequest::VirtualNodes => RequestEffect::Read,
         }
     }
@@ -249,7 +249,7 @@ impl Call {
         }
         self.first_attempt_at.get_or_insert(now);
         self.attempt_started_at = now;
-        let local_address = if self.may_use_local { nodes.local_address(now) } else { None };
+        let local_address = if self.may_use_local { nodes.usable_local_address(now) } else { None };
         self.may_use_local = false;
         self.was_last_attempt_local = local_address.is_some();
         match local_address {
@@ -289,7 +289,7 @@ impl Call {
                     nodes.set_members(members);
                 }
                 if !self.was_last_attempt_local {
-                    nodes.stick_to(address);
+                    nodes.record_success(address);
                 }
                 return Next::Done(Ok(reply));
             }
@@ -309,7 +309,11 @@ impl Call {
             }
             Err(Failure::Refused(reason)) => {
                 let refusal = prefix_with_address(address, &reason);
-                self.refusals.record_certificate_refusal(address, ClientError::refused(&refusal), nodes);
+                self.refusals.record_certificate_refusal(
+                    address,
+                    ClientError::certificate_refused(&refusal),
+                    nodes,
+                );
                 self.attempts.certificate_refusal = Some(refusal);
                 (reason, FailureKind::CertificateRefused)
             }
@@ -338,9 +342,9 @@ impl Call {
     /// Makes later attempts avoid the node at which an attempt has failed.
     fn avoid_node(&self, now: Instant, address: &PeerName, failure_kind: FailureKind, nodes: &mut Nodes) {
         if self.was_last_attempt_local {
-            nodes.avoid_local(now);
+            nodes.back_off_from_local_node(now);
         } else if failure_kind == FailureKind::CertificateRefused {
-            nodes.avoid_refusing(now, address);
+            nodes.record_certificate_refusal(now, address);
         } else {
             nodes.avoid(now, address);
         }
@@ -368,11 +372,11 @@ impl Call {
         let may_have_happened = false;
         let may_retry = self.attempts.record_failure(format!("{address}: {rejection}"), may_have_happened);
         let can_retry_succeed = if self.was_last_attempt_local {
-            nodes.avoid_local(now);
+            nodes.back_off_from_local_node(now);
             // A rejection by the local node must not change which remote node is preferred, so it is applied to a copy.
-            nodes.clone().follow_rejection(now, &rejection, address, self.is_proposal)
+            nodes.clone().handle_rejection(now, &rejection, address, self.is_proposal)
         } else {
-            nodes.follow_rejection(now, &rejection, address, self.is_proposal)
+            nodes.handle_rejection(now, &rejection, address, self.is_proposal)
         };
         if !can_retry_succeed || !may_retry {
             // Another node may have carried out an earlier attempt, although this one rejects the request.

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use super::outcome::{ClientError, decode};
+use super::outcome::{ClientError, decode_kv_answer};
 use super::place::is_queue_entry;
 use super::watch::WatchPosition;
 use crate::application::kv::{Changes, Page, Query, Range, Refusal, Scan};
@@ -51,7 +51,7 @@ impl Holding {
     /// decoded.
     pub fn answered(&mut self, applied: LogIndex, answer: &[u8]) -> Result<bool, ClientError> {
         let Some(watch) = &mut self.watch else {
-            self.restart_watch(&decode(answer)?)?;
+            self.restart_watch(&decode_kv_answer(answer)?)?;
             return Ok(true);
         };
         match watch.answered(applied, answer) {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::call::{Call, Failure, Next};
 use super::lease::LeaseTime;
 use super::nodes::Nodes;
-use super::outcome::{ClientError, check_length};
+use super::outcome::{ClientError, check_command_length};
 use super::session::Numbers;
 use crate::base::id::{LogIndex, PeerName};
 use crate::base::machine::Machine;
@@ -146,7 +146,7 @@ pub struct ClientMachine {
 #[derive(Clone, Debug)]
 struct SessionState {
     /// The sequence numbers of the session's commands, and the timing of its lease.
-    numbers: Numbers,
+    sequence_numbers: Numbers,
     /// Requests whose commands wait for a sequence number, in the order of their arrival.
     waiting_request_ids: VecDeque<u64>,
 }
@@ -160,7 +160,7 @@ struct PendingRequest {
     /// Number of attempts so far. Attempts are numbered from 1, so it also identifies the last one.
     attempt_count: u64,
     /// Address of the node that got the last attempt, while that attempt may still be answered.
-    sent_to: Option<PeerName>,
+    in_flight_to: Option<PeerName>,
     /// Earlier attempts that may still be answered.
     timed_out_attempts: Vec<TimedOutAttempt>,
     /// Time of this request's entry in `timers`.
@@ -171,7 +171,7 @@ struct PendingRequest {
 #[derive(Clone, Debug)]
 struct TimedOutAttempt {
     /// Number of the attempt within its request.
-    attempt: u64,
+    number: u64,
     sent_to: PeerName,
     started_at: Instant,
 }
@@ -210,7 +210,7 @@ impl ClientMachine {
     /// Returns the state of a session that this client has opened, or `None` if it has ended.
     #[must_use]
     pub fn session(&self, session: LogIndex) -> Option<&Numbers> {
-        self.sessions.get(&session).map(|session_state| &session_state.numbers)
+        self.sessions.get(&session).map(|session_state| &session_state.sequence_numbers)
     }
 
     fn add_request(&mut self, id: u64, kind: RequestKind, request: &Request, deadline: Instant) {
@@ -219,7 +219,7 @@ impl ClientMachine {
             kind,
             call,
             attempt_count: 0,
-            sent_to: None,
+            in_flight_to: None,
             timed_out_attempts: Vec::new(),
             timer_at: deadline,
         };
@@ -239,7 +239,7 @@ impl ClientMachine {
         sequence_number: Option<u64>,
         deadline: Instant,
     ) {
-        if let Err(length_error) = check_length(&command) {
+        if let Err(length_error) = check_command_length(&command) {
             return self.complete(id, Err(length_error));
         }
         let Some(session_state) = self.sessions.get_mut(&session) else {
@@ -247,7 +247,7 @@ impl ClientMachine {
         };
         // This request only initializes the retry state, and is never sent. Each attempt builds the real one.
         let placeholder_request = Request::Propose(Proposal::Once {
-            ticket: session_state.numbers.ticket(Numbers::RENEWAL),
+            ticket: session_state.sequence_numbers.ticket(Numbers::RENEWAL),
             command: Bytes::new(),
         });
         let must_wait = sequence_number.is_none();
@@ -262,7 +262,7 @@ impl ClientMachine {
             deadline,
         );
         if !must_wait {
-            self.send(id);
+            self.begin_attempt(id);
         }
     }
 
@@ -271,7 +271,7 @@ impl ClientMachine {
         while let Some(session) = self.sessions_to_check.pop_first() {
             let Some(session_state) = self.sessions.get_mut(&session) else { continue };
             let Some(id) = session_state.waiting_request_ids.front().copied() else {
-                if session_state.numbers.is_drained() {
+                if session_state.sequence_numbers.is_ended_and_idle() {
                     self.sessions.remove(&session);
                 }
                 continue;
@@ -282,14 +282,14 @@ impl ClientMachine {
             else {
                 unreachable!("a request that ends leaves the queue");
             };
-            let assignment = session_state.numbers.begin(*is_retry);
+            let assignment = session_state.sequence_numbers.begin(*is_retry);
             match assignment {
                 // No sequence number is available until another command has ended.
                 Ok(None) => continue,
                 Ok(Some(assigned_number)) => {
                     *sequence_number = Some(assigned_number);
                     session_state.waiting_request_ids.pop_front();
-                    self.send(id);
+                    self.begin_attempt(id);
                 }
                 Err(error) => self.complete(id, Err(error)),
             }
@@ -299,7 +299,7 @@ impl ClientMachine {
     }
 
     /// Begins the next attempt of a request, or fails the request if its deadline has passed.
-    fn send(&mut self, id: u64) {
+    fn begin_attempt(&mut self, id: u64) {
         let pending = self.requests.get_mut(&id).expect("the request is pending");
         let to = match pending.call.begin(self.now, &mut self.nodes) {
             Ok(to) => to,
@@ -313,12 +313,12 @@ impl ClientMachine {
                 };
                 let sequence_number = sequence_number.expect("only a command with a sequence number is sent");
                 // A ticket is the session ID and the sequence number, by which the cluster detects duplicates.
-                let ticket = session_state.numbers.ticket(sequence_number);
+                let ticket = session_state.sequence_numbers.ticket(sequence_number);
                 Request::Propose(Proposal::Once { ticket, command: command.clone() })
             }
         };
         pending.attempt_count += 1;
-        pending.sent_to = Some(to.clone());
+        pending.in_flight_to = Some(to.clone());
         let attempt = pending.attempt_count;
         let deadline = pending.call.deadline();
         let mut timeout = ATTEMPT_TIMEOUT;
@@ -326,7 +326,7 @@ impl ClientMachine {
         if let RequestKind::InSession { session, sequence_number: Some(Numbers::RENEWAL), .. } = &pending.kind
             && let Some(session_state) = self.sessions.get(session)
         {
-            let lease_time = session_state.numbers.time();
+            let lease_time = session_state.sequence_numbers.time();
             let renewal_timeout = lease_time.patience();
             timeout = timeout.min(renewal_timeout);
         }
@@ -354,19 +354,19 @@ impl ClientMachine {
     fn on_attempt_outcome(&mut self, id: u64, attempt: u64, outcome: Result<Reply, Failure>) {
         let Some(pending) = self.requests.get_mut(&id) else { return };
         if let Some(timed_out) =
-            pending.timed_out_attempts.iter().find(|timed_out| timed_out.attempt == attempt)
+            pending.timed_out_attempts.iter().find(|timed_out| timed_out.number == attempt)
         {
             // The attempt was counted as failed when it timed out, so only a late success matters.
             if matches!(outcome, Err(_) | Ok(Reply::Rejected(_) | Reply::Unknown)) {
                 return;
             }
             // The late reply takes the place of the attempt in flight.
-            pending.sent_to = None;
+            pending.in_flight_to = None;
             pending.call.resume_attempt(timed_out.started_at);
             let address = timed_out.sent_to.clone();
             self.end_attempt(id, &address, outcome);
         } else if attempt == pending.attempt_count
-            && let Some(address) = pending.sent_to.take()
+            && let Some(address) = pending.in_flight_to.take()
         {
             self.end_attempt(id, &address, outcome);
         }
@@ -377,7 +377,7 @@ impl ClientMachine {
         let next_step = pending.call.answered(self.now, address, outcome, &mut self.nodes);
         match next_step {
             Next::Done(result) => self.on_result(id, result),
-            Next::AtOnce => self.send(id),
+            Next::AtOnce => self.begin_attempt(id),
             Next::Pause => {
                 let backoff = Call::pause(&mut self.backoff_rng);
                 let timer_at = pending.call.deadline().min(self.now + backoff);
@@ -398,12 +398,13 @@ impl ClientMachine {
             ) => {
                 let lease_time = LeaseTime::new(*lifetime, pending.call.attempt_started_at());
                 let new_session_state = SessionState {
-                    numbers: Numbers::new(session, lease_time),
+                    sequence_numbers: Numbers::new(session, lease_time),
                     waiting_request_ids: VecDeque::new(),
                 };
                 // Forget the sessions that the application has abandoned, so that the map stays bounded.
-                self.sessions
-                    .retain(|_, session_state| !session_state.numbers.time().has_certainly_expired(self.now));
+                self.sessions.retain(|_, session_state| {
+                    !session_state.sequence_numbers.time().has_certainly_expired(self.now)
+                });
                 self.sessions.insert(session, new_session_state);
                 self.complete(id, Ok(Reply::Opened { session }));
             }
@@ -417,14 +418,18 @@ impl ClientMachine {
                 };
                 let used_sequence_number =
                     sequence_number.expect("a command that was sent has a sequence number");
-                let final_reply =
-                    session_state.numbers.answered(self.now, used_sequence_number, reply, &pending.call);
+                let final_reply = session_state.sequence_numbers.answered(
+                    self.now,
+                    used_sequence_number,
+                    reply,
+                    &pending.call,
+                );
                 match final_reply {
                     Ok(Some(reply)) => self.complete(id, Ok(reply)),
                     Err(error) => self.complete(id, Err(error)),
                     // The command was never applied. Release its sequence number, and retry it under a new one.
                     Ok(None) => {
-                        session_state.numbers.end(used_sequence_number);
+                        session_state.sequence_numbers.end(used_sequence_number);
                         session_state.waiting_request_ids.push_front(id);
                         self.sessions_to_check.insert(*session);
                         *sequence_number = None;
@@ -452,7 +457,7 @@ impl ClientMachine {
             && let Some(session_state) = self.sessions.get_mut(&session)
         {
             match sequence_number {
-                Some(sequence_number) => session_state.numbers.end(sequence_number),
+                Some(sequence_number) => session_state.sequence_numbers.end(sequence_number),
                 None => session_state.waiting_request_ids.retain(|waiting_id| *waiting_id != id),
             }
             self.sessions_to_check.insert(session);
@@ -480,7 +485,7 @@ impl Machine for ClientMachine {
         match input {
             ClientInput::Ask { id, request, until } => {
                 self.add_request(id, RequestKind::Standalone(request.clone()), &request, until);
-                self.send(id);
+                self.begin_attempt(id);
             }
             ClientInput::Execute { id, session, command, until } => {
                 // An empty command renews the session.
@@ -503,17 +508,17 @@ impl Machine for ClientMachine {
             && at <= now
         {
             let pending = self.requests.get_mut(&id).expect("a timer is removed with its request");
-            if let Some(address) = pending.sent_to.take() {
+            if let Some(address) = pending.in_flight_to.take() {
                 // The attempt in flight has timed out.
                 pending.timed_out_attempts.push(TimedOutAttempt {
-                    attempt: pending.attempt_count,
+                    number: pending.attempt_count,
                     sent_to: address.clone(),
                     started_at: pending.call.attempt_started_at(),
                 });
                 self.end_attempt(id, &address, Err(Failure::Lost("no answer in time".to_owned())));
             } else {
                 // The backoff has ended, or the deadline has passed, in which case this call fails the request.
-                self.send(id);
+                self.begin_attempt(id);
             }
             self.assign_sequence_numbers();
         }

@@ -74,7 +74,7 @@ pub use self::{
 #[cfg(feature = "quic-base")]
 pub(crate) use self::channel::{Channel, Outcome, Payload};
 #[cfg(feature = "quic-base")]
-pub(crate) use self::outcome::{check_length, decode};
+pub(crate) use self::outcome::{check_command_length, decode_kv_answer};
 #[cfg(feature = "quic-base")]
 pub(crate) use self::place::{is_queue_entry, is_shared_entry};
 #[cfg(feature = "quic-base")]

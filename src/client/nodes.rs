@@ -15,11 +15,11 @@ use crate::node::{Members, Rejection};
 const LOCAL_BACKOFF: Duration = Duration::from_secs(5);
 
 /// Time for which a node that could not be reached is *avoided*: it is tried only if no other node is usable.
-const AVOID_TIME: Duration = Duration::from_secs(5);
+const AVOID_DURATION: Duration = Duration::from_secs(5);
 
 /// Time for which redirects to a node that could not be reached are ignored. The redirecting node has not noticed yet
 /// that the leader has stopped.
-const REDIRECT_IGNORE_TIME: Duration = Duration::from_secs(1);
+const REDIRECT_IGNORE_DURATION: Duration = Duration::from_secs(1);
 
 /// The addresses that a client knows, and its choice of the node for the next request.
 ///
@@ -43,10 +43,10 @@ pub struct Nodes {
     preferred: Option<PeerName>,
     /// Index of the next address to try while no node is preferred.
     next_index: usize,
-    /// Time of the last failure of each avoided node. Entries older than [`AVOID_TIME`] are removed lazily.
+    /// Time of the last failure of each avoided node. Entries older than [`AVOID_DURATION`] are removed lazily.
     avoided_since: SortedMap<PeerName, Instant>,
     /// Nodes whose last failure was a refusal of the client's certificate. A node that is no longer avoided is removed lazily.
-    refusing_certificate: BTreeSet<PeerName>,
+    nodes_refusing_certificate: BTreeSet<PeerName>,
     /// Nodes whose last answer was that they have halted or have not joined a cluster yet.
     out_of_service: BTreeSet<PeerName>,
 }
@@ -64,7 +64,7 @@ impl Nodes {
             preferred: None,
             next_index: 0,
             avoided_since: SortedMap::new(),
-            refusing_certificate: BTreeSet::new(),
+            nodes_refusing_certificate: BTreeSet::new(),
             out_of_service: BTreeSet::new(),
         }
     }
@@ -91,12 +91,12 @@ impl Nodes {
     }
 
     /// Returns the address of the local node, unless there is none or it has failed within [`LOCAL_BACKOFF`].
-    pub(super) fn local_address(&self, now: Instant) -> Option<PeerName> {
+    pub(super) fn usable_local_address(&self, now: Instant) -> Option<PeerName> {
         if now >= self.local_retry_at { self.local_address.clone() } else { None }
     }
 
     /// Sends queries to other nodes for [`LOCAL_BACKOFF`], because the local node has failed to answer one.
-    pub(super) fn avoid_local(&mut self, now: Instant) {
+    pub(super) fn back_off_from_local_node(&mut self, now: Instant) {
         self.local_retry_at = now + LOCAL_BACKOFF;
     }
 
@@ -127,7 +127,7 @@ impl Nodes {
         if let Some(preferred) = &self.preferred {
             return Some(preferred.clone());
         }
-        self.avoided_since.retain(|_, failed_at| now < *failed_at + AVOID_TIME);
+        self.avoided_since.retain(|_, failed_at| now < *failed_at + AVOID_DURATION);
         let is_avoided = |address: &PeerName| self.avoided_since.contains_key(address);
         let has_usable_node = self
             .addresses
@@ -149,22 +149,22 @@ impl Nodes {
     pub(super) fn avoid(&mut self, now: Instant, address: &PeerName) {
         self.preferred = None;
         self.avoided_since.insert(address.clone(), now);
-        self.refusing_certificate.remove(address);
+        self.nodes_refusing_certificate.remove(address);
     }
 
     /// Avoids a node that has refused the client's certificate, unless a majority of the nodes has refused it.
     ///
     /// A request fails with a denial only after a majority has refused that very request. It might never reach a majority if it
     /// skipped the nodes that have refused concurrent requests.
-    pub(super) fn avoid_refusing(&mut self, now: Instant, address: &PeerName) {
+    pub(super) fn record_certificate_refusal(&mut self, now: Instant, address: &PeerName) {
         self.avoid(now, address);
-        self.refusing_certificate.insert(address.clone());
+        self.nodes_refusing_certificate.insert(address.clone());
         let is_still_avoided = |node: &PeerName| {
-            self.avoided_since.get(node).is_some_and(|failed_at| now < *failed_at + AVOID_TIME)
+            self.avoided_since.get(node).is_some_and(|failed_at| now < *failed_at + AVOID_DURATION)
         };
-        self.refusing_certificate.retain(is_still_avoided);
-        if self.is_majority(|node| self.refusing_certificate.contains(node)) {
-            self.avoided_since.retain(|node, _| !self.refusing_certificate.contains(node));
+        self.nodes_refusing_certificate.retain(is_still_avoided);
+        if self.is_majority(|node| self.nodes_refusing_certificate.contains(node)) {
+            self.avoided_since.retain(|node, _| !self.nodes_refusing_certificate.contains(node));
         }
     }
 
@@ -173,7 +173,7 @@ impl Nodes {
     }
 
     /// Prefers a node that has answered, and forgets its failures.
-    pub(super) fn stick_to(&mut self, address: &PeerName) {
+    pub(super) fn record_success(&mut self, address: &PeerName) {
         self.avoided_since.remove(address);
         self.out_of_service.remove(address);
         if self.preferred.as_ref() != Some(address) {
@@ -184,7 +184,7 @@ impl Nodes {
     /// Updates the preferred node after the node at `sent_to` has rejected a request. Returns whether another attempt can succeed.
     ///
     /// `is_proposal` says whether the request is a proposal, which only the leader accepts.
-    pub(super) fn follow_rejection(
+    pub(super) fn handle_rejection(
         &mut self,
         now: Instant,
         rejection: &Rejection,
@@ -203,7 +203,7 @@ impl Nodes {
                 let has_just_failed = |leader: &PeerName| {
                     self.avoided_since
                         .get(leader)
-                        .is_some_and(|failed_at| now < *failed_at + REDIRECT_IGNORE_TIME)
+                        .is_some_and(|failed_at| now < *failed_at + REDIRECT_IGNORE_DURATION)
                 };
                 // A redirect to the address that has just rejected the request does not help.
                 self.preferred = match leader_address {

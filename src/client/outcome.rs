@@ -168,18 +168,18 @@ impl ClientError {
 
     /// Returns the error for a connection that was refused because of its certificates. It is a [`Rejected`](Self::Rejected)
     /// error with a [denial](Self::denial).
-    pub(crate) fn refused(reason: &str) -> ClientError {
-        Rejection::from(Denial::refused(reason)).into()
+    pub(crate) fn certificate_refused(reason: &str) -> ClientError {
+        Rejection::from(Denial::certificate_refused(reason)).into()
     }
 
     /// Returns the error for an answer that does not fit its request.
-    pub(crate) fn unexpected(answer: &impl core::fmt::Debug) -> ClientError {
+    pub(crate) fn unexpected_answer(answer: &impl core::fmt::Debug) -> ClientError {
         ClientError::Answer(format!("{answer:?}"))
     }
 }
 
 /// Fails if the command does not fit into a request.
-pub(crate) fn check_length(command: &[u8]) -> Result<(), ClientError> {
+pub(crate) fn check_command_length(command: &[u8]) -> Result<(), ClientError> {
     if command.len() > COMMAND_BYTES_MAX {
         return Err(too_large_error(command.len(), COMMAND_BYTES_MAX));
     }
@@ -191,7 +191,7 @@ pub(super) fn too_large_error(length_bytes: usize, limit_bytes: usize) -> Client
 }
 
 /// Decodes the key-value store's answer to a query.
-pub(crate) fn decode<T: DeserializeOwned>(answer: &[u8]) -> Result<T, ClientError> {
+pub(crate) fn decode_kv_answer<T: DeserializeOwned>(answer: &[u8]) -> Result<T, ClientError> {
     match kv::decode_answer(answer) {
         Ok(Ok(value)) => Ok(value),
         Ok(Err(refusal)) => Err(ClientError::Refused(refusal)),

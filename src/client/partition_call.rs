@@ -126,13 +126,13 @@ impl PartitionCall {
 
     /// Returns the reason for the last failure, or `None` if an attempt may have taken effect.
     #[cfg(feature = "quic-base")]
-    pub(crate) fn failure_without_effect(&self) -> Option<String> {
+    pub(crate) fn last_failure_if_no_effect(&self) -> Option<String> {
         if self.attempts.may_have_happened { None } else { Some(self.attempts.describe_failure()) }
     }
 
     /// Records an attempt that was not sent, because the leader would have rejected it with `error`.
     #[cfg(feature = "quic-base")]
-    pub(crate) fn record_not_attempted(&mut self, error: &PartitionRequestError) {
+    pub(crate) fn record_predicted_rejection(&mut self, error: &PartitionRequestError) {
         self.record_unsent_attempt(error.to_string());
     }
 
@@ -169,18 +169,20 @@ impl PartitionCall {
         let error_class = match outcome {
             // `Told` is the reply to a partition request.
             Ok(Reply::Told(Ok(answer))) => return Some(Ok(answer)),
-            Ok(Reply::Told(Err(error))) => classify(error),
+            Ok(Reply::Told(Err(error))) => classify_leader_error(error),
             Ok(Reply::Rejected(rejection @ (Rejection::NotFormed | Rejection::Halted | Rejection::Busy))) => {
-                ErrorClass::NotWritten(rejection.to_string())
+                ErrorClass::NoEffect(rejection.to_string())
             }
             Ok(Reply::Rejected(rejection)) => ErrorClass::of_client_error(rejection.into()),
             Ok(Reply::Unknown) => {
-                ErrorClass::MaybeWritten("the node had no memory for the response".to_owned())
+                ErrorClass::OutcomeUnknown("the node had no memory for the response".to_owned())
             }
-            Ok(unexpected_reply) => ErrorClass::of_client_error(ClientError::unexpected(&unexpected_reply)),
-            Err(Failure::NotSent(reason)) => ErrorClass::NotWritten(reason),
+            Ok(unexpected_reply) => {
+                ErrorClass::of_client_error(ClientError::unexpected_answer(&unexpected_reply))
+            }
+            Err(Failure::NotSent(reason)) => ErrorClass::NoEffect(reason),
             Err(Failure::Refused(reason)) => self.on_certificate_refused(address, reason),
-            Err(Failure::Lost(reason)) => ErrorClass::MaybeWritten(reason),
+            Err(Failure::Lost(reason)) => ErrorClass::OutcomeUnknown(reason),
             // The request is too large for any node, and was not sent.
             Err(Failure::TooLarge(length)) => {
                 let error = PartitionRequestError::TooLarge {
@@ -190,9 +192,9 @@ impl PartitionCall {
                 ErrorClass::Permanent(Unanswered::Refused(error))
             }
         };
-        let may_have_happened = matches!(error_class, ErrorClass::MaybeWritten(_));
+        let may_have_happened = matches!(error_class, ErrorClass::OutcomeUnknown(_));
         let reason = match error_class {
-            ErrorClass::NotWritten(reason) | ErrorClass::MaybeWritten(reason) => reason,
+            ErrorClass::NoEffect(reason) | ErrorClass::OutcomeUnknown(reason) => reason,
             ErrorClass::Permanent(error) => return Some(Err(self.final_error(error))),
         };
         let is_first_unknown_outcome = may_have_happened && !self.attempts.may_have_happened;
@@ -207,13 +209,13 @@ impl PartitionCall {
     /// Records that the node at `address` has refused the client's certificate.
     fn on_certificate_refused(&mut self, address: &PeerName, reason: String) -> ErrorClass {
         let refusal = prefix_with_address(address, &reason);
-        let error = ClientError::refused(&refusal);
+        let error = ClientError::certificate_refused(&refusal);
         self.attempts.certificate_refusal = Some(refusal);
         // Only a revocation is final. Any other refusal may be the leader's own fault, and another leader may take over.
         if error.denial() == Some(DenialKind::Revoked) {
             ErrorClass::of_client_error(error)
         } else {
-            ErrorClass::NotWritten(reason)
+            ErrorClass::NoEffect(reason)
         }
     }
 
@@ -240,9 +242,9 @@ impl PartitionCall {
 /// What the failure of one attempt means for a retry. The strings describe the failure.
 enum ErrorClass {
     /// The attempt certainly had no effect, and a retry can succeed.
-    NotWritten(String),
+    NoEffect(String),
     /// The leader may have carried out the request.
-    MaybeWritten(String),
+    OutcomeUnknown(String),
     /// A retry cannot succeed.
     Permanent(Unanswered),
 }
@@ -255,7 +257,7 @@ impl ErrorClass {
 }
 
 /// Classifies the error with which a partition's leader has answered.
-fn classify(error: PartitionRequestError) -> ErrorClass {
+fn classify_leader_error(error: PartitionRequestError) -> ErrorClass {
     match error {
         PartitionRequestError::NotLeader { .. }
         | PartitionRequestError::PartitionUnknown(_)
@@ -263,10 +265,10 @@ fn classify(error: PartitionRequestError) -> ErrorClass {
         | PartitionRequestError::Busy
         | PartitionRequestError::EpochFenced { .. }
         | PartitionRequestError::EpochUnknown { .. }
-        | PartitionRequestError::NotAvailable => ErrorClass::NotWritten(error.to_string()),
+        | PartitionRequestError::NotAvailable => ErrorClass::NoEffect(error.to_string()),
         PartitionRequestError::NotEnoughReplicasAfterAppend
         | PartitionRequestError::Deposed
-        | PartitionRequestError::TimedOut => ErrorClass::MaybeWritten(error.to_string()),
+        | PartitionRequestError::TimedOut => ErrorClass::OutcomeUnknown(error.to_string()),
         PartitionRequestError::Denied(reason) => {
             ErrorClass::of_client_error(Rejection::Denied(reason).into())
         }

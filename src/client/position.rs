@@ -150,7 +150,7 @@ impl RecordPosition {
 
     /// Returns whether a record with this offset and leader epoch proves that its log has diverged from the log that was read.
     /// `offset` must be before the position.
-    pub(super) fn contradicts(&self, offset: Offset, epoch: LeaderEpoch) -> bool {
+    pub(super) fn is_contradicted_by(&self, offset: Offset, epoch: LeaderEpoch) -> bool {
         let epoch_at_offset = self.epochs.iter().rfind(|(_, first_offset)| *first_offset <= offset);
         match epoch_at_offset {
             Some((expected_epoch, _)) => epoch != *expected_epoch,
@@ -244,7 +244,7 @@ mod tests {
         assert_eq!(codec::decode(&bytes), Ok(bound));
         let StoredPosition { epochs, .. } = codec::decode(&bytes).unwrap();
         let as_released = RecordPosition { epochs, ..position() };
-        assert!(!as_released.contradicts(Offset::new(99), LeaderEpoch::new(1)));
-        assert!(as_released.contradicts(Offset::new(99), LeaderEpoch::new(2)));
+        assert!(!as_released.is_contradicted_by(Offset::new(99), LeaderEpoch::new(1)));
+        assert!(as_released.is_contradicted_by(Offset::new(99), LeaderEpoch::new(2)));
     }
 }

@@ -48,7 +48,7 @@ impl ProducerState {
     /// Reserves a slot for a batch of `record_count` records.
     ///
     /// The slot is unfenced if the cluster does not support fencing, or if all [`PRODUCER_SLOTS`] fencing slots are in use.
-    pub(crate) fn begin(&mut self, record_count: u32, supports_fencing: bool) -> ProducerSlot {
+    pub(crate) fn reserve_slot(&mut self, record_count: u32, supports_fencing: bool) -> ProducerSlot {
         if supports_fencing && let Some(producer) = self.idle_ids.pop() {
             let sequence = self.next_sequence;
             self.next_sequence += u64::from(record_count);
@@ -63,7 +63,7 @@ impl ProducerState {
     }
 
     /// Releases the slot of a batch that no leader has written, or ever will.
-    pub(crate) fn abandon(&mut self, slot: ProducerSlot) {
+    pub(crate) fn release_unwritten_slot(&mut self, slot: ProducerSlot) {
         match slot {
             ProducerSlot::Fencing(stamp) => self.idle_ids.push(stamp.producer),
             // The slot is dropped. A later batch in flight may name this stamp as its predecessor, so no other batch may get it.
@@ -72,7 +72,7 @@ impl ProducerState {
     }
 
     /// Releases the slot of a batch of `record_count` records that has its final outcome.
-    pub(crate) fn end(
+    pub(crate) fn release_slot(
         &mut self,
         slot: ProducerSlot,
         outcome: &Result<Answer, Unanswered>,
@@ -118,8 +118,8 @@ mod tests {
     fn batch_beyond_the_last_slot_gets_an_unrelated_producer_id() {
         let mut producer_state = ProducerState::new(Seed::new(1).stream("producers", 0));
         let busy: Vec<ProducerId> =
-            (0..PRODUCER_SLOTS).map(|_| producer_state.begin(1, true).stamp().producer).collect();
-        let surplus = producer_state.begin(1, true);
+            (0..PRODUCER_SLOTS).map(|_| producer_state.reserve_slot(1, true).stamp().producer).collect();
+        let surplus = producer_state.reserve_slot(1, true);
         assert!(matches!(surplus, ProducerSlot::Unfenced(_)));
         assert!(!busy.contains(&surplus.stamp().producer));
     }

@@ -23,7 +23,7 @@ use crate::base::time::WallSeconds;
 use crate::partition::records::{self, Record, RecordsError};
 use crate::partition::replica::io::Batch;
 use crate::partition::replicas::io::{
-    Answer, Consume, PartitionRequest, PartitionRequestError, log_start_in,
+    Answer, Consume, PartitionRequest, PartitionRequestError, log_start_from_answer,
 };
 
 /// The position at which a consumer starts.
@@ -110,7 +110,7 @@ pub enum ReaderStep {
 #[doc(alias = "Fetcher")]
 pub struct Reader {
     /// The requested starting point. `None` for a resumed reader, and once records have been returned.
-    start: Option<StartAt>,
+    requested_start: Option<StartAt>,
     /// Position after the last records. `None` until an answer has determined the first position.
     position: Option<RecordPosition>,
     validation: Validation,
@@ -144,13 +144,13 @@ impl Reader {
     /// Creates a reader that has read nothing yet.
     #[must_use]
     pub fn new(start: StartAt) -> Reader {
-        Reader { start: Some(start), position: None, validation: Validation::Unvalidated }
+        Reader { requested_start: Some(start), position: None, validation: Validation::Unvalidated }
     }
 
     /// Creates a reader that continues at a position.
     #[must_use]
     pub fn resume(position: RecordPosition) -> Reader {
-        Reader { start: None, position: Some(position), validation: Validation::Unvalidated }
+        Reader { requested_start: None, position: Some(position), validation: Validation::Unvalidated }
     }
 
     /// Returns the position after the last records, or `None` before the first answer.
@@ -178,7 +178,7 @@ impl Reader {
     pub fn request(&self, bytes_max: u32, wait: Duration) -> PartitionRequest {
         let Some(fetch_offset) = self.fetch_offset() else {
             // The first request finds the end or the start of the log.
-            return if self.start == Some(StartAt::Latest) {
+            return if self.requested_start == Some(StartAt::Latest) {
                 PartitionRequest::Offsets
             } else {
                 PartitionRequest::Consume(Consume::LOG_START_PROBE)
@@ -191,8 +191,8 @@ impl Reader {
     }
 
     /// Returns the offset of the next record to return, if it is known.
-    pub(crate) fn offset(&self) -> Option<Offset> {
-        match (&self.position, self.start) {
+    pub(crate) fn next_offset(&self) -> Option<Offset> {
+        match (&self.position, self.requested_start) {
             (Some(position), _) => Some(position.offset()),
             (None, Some(StartAt::Offset(start_offset))) => Some(start_offset),
             (None, Some(StartAt::Earliest | StartAt::Latest) | None) => None,
@@ -202,7 +202,7 @@ impl Reader {
     /// Returns the offset of the next request, which is before the position while the log is being validated. `None` if
     /// the start or the end of the log has to be found first.
     fn fetch_offset(&self) -> Option<Offset> {
-        let Some(position) = &self.position else { return self.offset() };
+        let Some(position) = &self.position else { return self.next_offset() };
         Some(match self.validation {
             // There is no epoch to compare.
             Validation::Unvalidated if position.has_no_epochs() => position.offset(),
@@ -226,7 +226,7 @@ impl Reader {
         let mut step = next_reader.advance(assumed_cluster, partition, epoch, &answer);
         if let ReaderStep::Records(records) = &mut step
             && let Ok(Answer::Consumed { batches, .. }) = &answer
-            && let Some(next_offset) = self.offset()
+            && let Some(next_offset) = self.next_offset()
         {
             *records = match Consumed::decode(batches, next_offset) {
                 Ok(decoded) => decoded,
@@ -311,10 +311,10 @@ impl Reader {
         epoch: LeaderEpoch,
         answer: &Result<Answer, PartitionRequestError>,
     ) -> ReaderStep {
-        let start_offset = if self.start == Some(StartAt::Latest) {
+        let start_offset = if self.requested_start == Some(StartAt::Latest) {
             if let Ok(Answer::Offsets { high_watermark, .. }) = answer { Some(*high_watermark) } else { None }
         } else {
-            log_start_in(answer)
+            log_start_from_answer(answer)
         };
         let Some(start_offset) = start_offset else {
             return match answer {
@@ -338,7 +338,7 @@ impl Reader {
         let is_probe = fetch_offset < position.offset();
         let first_record = match batches.first() {
             None => FirstRecord::Missing,
-            Some(batch) if is_probe && position.contradicts(fetch_offset, batch.epoch) => {
+            Some(batch) if is_probe && position.is_contradicted_by(fetch_offset, batch.epoch) => {
                 FirstRecord::Diverges
             }
             Some(_) => FirstRecord::Matches,
@@ -376,7 +376,7 @@ impl Reader {
         self.position = Some(position);
         self.validation = Validation::Validated(epoch);
         if has_new_records {
-            self.start = None;
+            self.requested_start = None;
         }
         // A probe that has returned only records before the position has merely validated it.
         if is_probe && !has_new_records { ReaderStep::Again } else { ReaderStep::Records(Vec::new()) }
@@ -396,7 +396,7 @@ impl Reader {
         let log_start_position = RecordPosition::starting_at(position.partition(), log_start_offset, epoch);
         let is_unread_record_deleted = position_offset < log_start_offset;
         // A reader that starts at the earliest record, and has returned none yet, accepts any start of the log.
-        if is_unread_record_deleted && self.start != Some(StartAt::Earliest) {
+        if is_unread_record_deleted && self.requested_start != Some(StartAt::Earliest) {
             return ReaderStep::Stopped(
                 Discontinuity::Deleted { had: position_offset, start: log_start_offset },
                 Reader::resume(log_start_position),

@@ -179,7 +179,7 @@ impl Numbers {
     }
 
     /// Returns whether the session has ended, and no command waits for an answer.
-    pub(super) fn is_drained(&self) -> bool {
+    pub(super) fn is_ended_and_idle(&self) -> bool {
         self.has_ended && self.in_flight.is_empty()
     }
 

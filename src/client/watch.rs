@@ -1,6 +1,6 @@
 //! The position of a watch, with which a client gets each change once and in order from any node.
 
-use super::outcome::{ClientError, decode};
+use super::outcome::{ClientError, decode_kv_answer};
 use crate::application::history::Compacted;
 use crate::application::kv::{Changes, Query, Range, Refusal};
 use crate::base::id::LogIndex;
@@ -35,7 +35,7 @@ impl WatchPosition {
     /// answer cannot be decoded. The position is unchanged.
     pub fn answered(&mut self, applied_index: LogIndex, answer: &[u8]) -> Result<Changes, ClientError> {
         self.check_not_ahead_of(applied_index)?;
-        let changes = match decode::<Changes>(answer) {
+        let changes = match decode_kv_answer::<Changes>(answer) {
             Ok(changes) => changes,
             // The cluster kept a history when the watch began. It has none now, so it was restored from an older backup.
             Err(ClientError::Refused(Refusal::NoHistory)) => {

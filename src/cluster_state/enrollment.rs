@@ -116,7 +116,7 @@ pub(crate) enum EnrollmentRequest {
     Uncertified,
     /// Asks the local node whether the token is valid, and which member the joining node would replace.
     Preview(JoiningNode),
-    /// Like `Admit`, with the token's signature of [`JoiningNode::statement`]. Follows [`EnrollmentResponse::NeedsProof`].
+    /// Like `Admit`, with the token's signature of [`JoiningNode::message_to_sign`]. Follows [`EnrollmentResponse::NeedsProof`].
     AdmitProved(JoiningNode, Vec<u8>),
 }
 
@@ -270,7 +270,7 @@ impl JoiningNode {
     /// Returns the message that the joining node signs with the token's private key. It contains all fields, so the
     /// signature cannot be reused with another key, address or replaced member.
     #[cfg(feature = "quic-base")]
-    pub(crate) fn statement(&self) -> Vec<u8> {
+    pub(crate) fn message_to_sign(&self) -> Vec<u8> {
         crate::base::codec::encode(&("rivven-cluster admission", self))
     }
 
@@ -280,7 +280,7 @@ impl JoiningNode {
         cfg_select! {
             feature = "quic-base" => {
                 let token_key = crypto::signature::UnparsedPublicKey::new(&crypto::signature::ED25519, self.token);
-                token_key.verify(&self.statement(), signature).is_ok()
+                token_key.verify(&self.message_to_sign(), signature).is_ok()
             }
             _ => {
                 let _ = signature;
@@ -404,7 +404,7 @@ impl Enrollment {
 
     /// Discards all tokens and admissions after a forced recovery, which may have lost a revocation. The highest assigned
     /// node ID is kept, so that no ID is reused.
-    pub(crate) fn clear(&mut self) {
+    pub(crate) fn discard_tokens_and_admissions(&mut self) {
         *self = Enrollment { last: self.last, ..Enrollment::default() };
     }
 
@@ -430,7 +430,7 @@ impl Enrollment {
         self.tokens.values().filter(move |token| token.is_valid(now)).map(|token| token.expires_at)
     }
 
-    pub(crate) fn status(&self, now: Duration) -> Vec<TokenStatus> {
+    pub(crate) fn token_statuses(&self, now: Duration) -> Vec<TokenStatus> {
         let statuses = self.tokens.iter().map(|(token_key, token)| TokenStatus {
             id: token_id(token_key),
             seconds_left: token.expires_at.saturating_sub(now).as_secs(),
@@ -441,7 +441,7 @@ impl Enrollment {
     }
 
     /// Returns the ID of each token, with the CA that it pins.
-    pub(crate) fn authorities(&self) -> Vec<(String, AuthorityHash)> {
+    pub(crate) fn pinned_authorities(&self) -> Vec<(String, AuthorityHash)> {
         self.tokens.iter().map(|(token_key, token)| (token_id(token_key), token.authority)).collect()
     }
 }

@@ -35,7 +35,7 @@ pub(crate) const LEAP_SECONDS_MIN: u64 = 1 << 20;
 /// Upper limit on the node IDs per second that a cluster assigns, on average over its life.
 const NODE_IDS_PER_SECOND_MAX: u64 = 10;
 /// How long the survivor of a recovery keeps dialing the former members, in cluster time.
-const FORMER_MEMBER_DIAL_TIME: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+const FORMER_MEMBER_DIAL_DURATION: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 /// The `seconds` of the generation that a bootstrap begins.
 const BOOTSTRAP_SECONDS: u64 = 0;
 /// Width of a cluster ID. It is less than 64 bits, so that the ID fits into the position of a consumer.
@@ -183,7 +183,7 @@ impl FromStr for Lineage {
 
 impl Generation {
     /// Returns the wall-clock time of the recovery, in seconds since 1970. The recovery derives its new index and term from it.
-    pub(crate) fn seconds(self) -> u64 {
+    pub(crate) fn unix_seconds(self) -> u64 {
         self.seconds
     }
 }
@@ -261,7 +261,7 @@ impl ForcedRecovery {
         node: NodeId,
         now: ClusterTime,
     ) -> impl Iterator<Item = &PeerName> {
-        let should_dial = node == self.survivor && now < self.at.after(FORMER_MEMBER_DIAL_TIME);
+        let should_dial = node == self.survivor && now < self.at.after(FORMER_MEMBER_DIAL_DURATION);
         let addresses: Vec<&PeerName> =
             if should_dial { self.former_members.values().collect() } else { Vec::new() };
         addresses.into_iter()
@@ -287,7 +287,7 @@ pub(crate) fn random_cluster_id(seed: Seed) -> ClusterId {
 
 /// Returns the highest node ID that the log before the last recovery may have assigned. `None` if `index`, an index of the
 /// current log, shows no recovery.
-pub(crate) fn highest_id_of_lost_log(index: LogIndex) -> Option<NodeId> {
+pub(crate) fn highest_node_id_of_lost_log(index: LogIndex) -> Option<NodeId> {
     let recovery_seconds = recovery_seconds_from_index(index)?;
     NodeId::new(recovery_seconds * NODE_IDS_PER_SECOND_MAX)
 }
@@ -310,11 +310,11 @@ mod tests {
         let former_members = SortedMap::from([(lost, "node2:1".parse().unwrap())]);
         let forced_recovery = ForcedRecovery::new(None, survivor, start, former_members, None);
         assert_eq!(
-            forced_recovery.addresses_to_dial(survivor, start.after(FORMER_MEMBER_DIAL_TIME / 2)).count(),
+            forced_recovery.addresses_to_dial(survivor, start.after(FORMER_MEMBER_DIAL_DURATION / 2)).count(),
             1
         );
         assert_eq!(
-            forced_recovery.addresses_to_dial(survivor, start.after(FORMER_MEMBER_DIAL_TIME)).count(),
+            forced_recovery.addresses_to_dial(survivor, start.after(FORMER_MEMBER_DIAL_DURATION)).count(),
             0
         );
     }

@@ -75,7 +75,7 @@ impl ClientFile {
                 lineage = Some(text.parse().map_err(|error| line_error(path, line_number, error))?);
             }
             let Some(address_list) = address_list else { continue };
-            for address_text in list_items(address_list) {
+            for address_text in split_list(address_list) {
                 let invalid_address = |error| line_error(path, line_number, error);
                 // Validate the text before it is lowercased. The error quotes the text, and redacts a private key only if the
                 // key has its original case.
@@ -121,7 +121,7 @@ fn line_error(path: &Path, line_number: usize, error: impl Display) -> Credentia
 /// Splits a list, which may have the brackets and quotes of YAML.
 ///
 /// An IPv6 address such as `[::1]:9093` keeps its brackets, because it ends with its port.
-fn list_items(list: &str) -> impl Iterator<Item = &str> {
+fn split_list(list: &str) -> impl Iterator<Item = &str> {
     let in_brackets = list.trim().strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
     in_brackets.unwrap_or(list).split([',', ' ', '\t', '"', '\'']).filter(|item| !item.is_empty())
 }
@@ -164,7 +164,11 @@ impl Client {
         }
         let reloader = client.certificate_reloader().clone();
         // This task reloads the certificate when the file changes, until the client is dropped.
-        client.keep_running(reloader.follow(CredentialFiles::single(&path), credentials, RENEWAL_INTERVAL));
+        client.spawn_background_task(reloader.follow(
+            CredentialFiles::single(&path),
+            credentials,
+            RENEWAL_INTERVAL,
+        ));
         Ok(client)
     }
 }

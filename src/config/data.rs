@@ -3,7 +3,7 @@
 use std::io;
 
 use super::file::NodeFile;
-use super::layout::{DATA_DIR, MARKER_FILE, REMOVED_PREFIX, has_store, lacks_store};
+use super::layout::{DATA_DIR, ENROLLED_MARKER_FILE, REMOVED_PREFIX, has_store, lacks_store};
 use crate::base::id::ClusterName;
 use crate::driver::{Owner, SegmentStorage, Storage as _, StorageError, SystemFolder};
 use crate::formation::{FormationState, Founding};
@@ -42,10 +42,10 @@ impl NodeFile {
         // `runnable` has the effective paths: those in the file, or their defaults.
         let data_dir = &self.runnable.data_dir;
         // `init` and `join` write one marker next to the file, and another one into the data directory that they create.
-        let has_outer_marker = self.path.with_file_name(MARKER_FILE).exists();
+        let has_outer_marker = self.path.with_file_name(ENROLLED_MARKER_FILE).exists();
         let uses_created_dir = *data_dir == self.path.with_file_name(DATA_DIR);
         let has_lost_inner_marker =
-            has_outer_marker && uses_created_dir && !data_dir.join(MARKER_FILE).exists();
+            has_outer_marker && uses_created_dir && !data_dir.join(ENROLLED_MARKER_FILE).exists();
         // A node that can neither bootstrap nor join belongs to a cluster only through its own data.
         let can_neither_bootstrap_nor_join = self.bootstrap_policy() != Founding::Unrestricted
             && self.settings.peers.is_empty()

@@ -17,7 +17,7 @@ use tokio::time::sleep;
 
 use super::directive::ENROLLED_COMMENT;
 use super::http::HttpEndpoint;
-use super::layout::{AUTHORITY_DIR, FIRST_TOKEN_FILE, MARKER_FILE, lacks_store};
+use super::layout::{AUTHORITY_DIR, ENROLLED_MARKER_FILE, FIRST_TOKEN_FILE, lacks_store};
 use super::parser::ParsedFile;
 use super::prepare::prepare;
 use super::settings::{Runnable, Settings, TlsPaths};
@@ -33,7 +33,7 @@ use crate::partition::upkeep::DEFAULT_SCRUB_RATE;
 use crate::quic::own_address::NoOwnAddress;
 use crate::quic::{
     Application, Authority, BoxFuture, BoxedMachine, Client, CredentialFiles, Credentials, CredentialsError,
-    EventCallback, NodeSettings, OperatorSource, RaftNode, RaftNodeError, TokenError,
+    EventCallback, NodeSettings, OperatorCertificateSource, RaftNode, RaftNodeError, TokenError,
 };
 
 /// Interval at which certificate files are polled, so that a renewed certificate is reloaded.
@@ -308,7 +308,7 @@ impl NodeFile {
         let is_first_node = first_token_request.is_some();
         let metrics_endpoint = match self.settings.metrics_address {
             Some(address) => {
-                Some(HttpEndpoint::open(address).map_err(|error| NodeFileError::Metrics(address, error))?)
+                Some(HttpEndpoint::bind(address).map_err(|error| NodeFileError::Metrics(address, error))?)
             }
             None => None,
         };
@@ -317,7 +317,7 @@ impl NodeFile {
             lineage_sender: Some(lineage_sender),
             ..self.node_settings(credentials.clone(), is_first_node)
         };
-        let operator_source = OperatorSource::Files(
+        let operator_source = OperatorCertificateSource::Files(
             CredentialFiles {
                 certificate: self.operator.with_extension("pem"),
                 key: self.operator.with_extension("key"),
@@ -332,7 +332,7 @@ impl NodeFile {
             let endpoint_shutdown = metrics_endpoint
                 .serve(node.handle().clone())
                 .map_err(|error| NodeFileError::Metrics(address, error))?;
-            node.on_stopped(endpoint_shutdown);
+            node.run_when_stopped(endpoint_shutdown);
         }
         let reloader = node.certificate_reloader().clone();
         let reload_certificates = reloader.follow(self.runnable.tls.files(), credentials, RENEWAL_INTERVAL);
@@ -392,7 +392,7 @@ impl NodeFile {
         }
         // A node without data forgets its former cluster. A new joiner keeps the lineage, so that it enters no other cluster.
         if lacks_store(&self.runnable.data_dir) && !self.is_new_joiner() {
-            self.forget_lineage();
+            self.remove_cached_lineage();
         }
         Ok(credentials)
     }
@@ -510,11 +510,11 @@ async fn keep_members_cache_current(handle: Handle, file: NodeFile) {
 ///
 /// Errors are ignored, because the node can do without both files, for example in a read-only directory.
 fn store_membership(file: &NodeFile, membership: &Members, is_first_reply: bool) {
-    let marker_path = file.path.with_file_name(MARKER_FILE);
+    let marker_path = file.path.with_file_name(ENROLLED_MARKER_FILE);
     if is_first_reply && marker_path.exists() {
         let _ = fs::write(marker_path, file.settings.node_id.to_string());
     }
-    let _ = file.remember_members_with_fallback(membership);
+    let _ = file.cache_members_with_fallback(membership);
 }
 
 /// Caches the lineage as soon as the node has persisted it.

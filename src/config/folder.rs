@@ -14,7 +14,9 @@ use super::data::DataState;
 use super::directive::{ENROLLED_COMMENT, FOUNDED_COMMENT};
 use super::file::{NodeFile, NodeFileError};
 use super::founding::{has_unused_store_at, write_founding_record};
-use super::layout::{AUTHORITY_DIR, CONFIG_FILE, DATA_DIR, FIRST_TOKEN_FILE, MARKER_FILE, lacks_store};
+use super::layout::{
+    AUTHORITY_DIR, CONFIG_FILE, DATA_DIR, ENROLLED_MARKER_FILE, FIRST_TOKEN_FILE, lacks_store,
+};
 use super::settings::check_address;
 use super::template::{self, NodeOptions};
 use crate::base::id::{ClusterName, NodeId, PeerName};
@@ -24,8 +26,8 @@ use crate::driver::{Folder as _, Owner, StorageError, SystemFolder};
 use crate::node::Caller;
 use crate::node::protocol::request::NodeRequest;
 use crate::quic::{
-    Authority, Credentials, CredentialsError, Identity, JoinError, JoinToken, Visibility, read_without_keys,
-    write_file,
+    Authority, Credentials, CredentialsError, Identity, JoinError, JoinToken, Visibility,
+    read_without_private_keys, write_file,
 };
 use crate::storage::backup::check_restored;
 
@@ -119,7 +121,7 @@ impl NodeFolder {
         let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
         let folder =
             NodeFolder { path: path.to_owned(), rack: None, is_learner: false, reuses_authority: false };
-        if !path.join(MARKER_FILE).exists() {
+        if !path.join(ENROLLED_MARKER_FILE).exists() {
             let reserved_names =
                 [CONFIG_FILE, DATA_DIR, "ca.pem", "node.pem", "node.key", "operator.key", "client.key"];
             // A reserved name may only be an empty directory, because the data directory may be a mount point.
@@ -133,7 +135,7 @@ impl NodeFolder {
             let io_error = |error| folder.io_error(error);
             fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(io_error)?;
             // The marker stays empty until the node has been a member.
-            fs::write(path.join(MARKER_FILE), "").map_err(io_error)?;
+            fs::write(path.join(ENROLLED_MARKER_FILE), "").map_err(io_error)?;
         }
         Ok(folder)
     }
@@ -263,7 +265,7 @@ impl NodeFolder {
         let no_peers = &[];
         let is_learner = false;
         let text = template::render(node, address, no_peers, &template::initial_shared_settings(), options);
-        let placement = template::placement_settings(self.rack.as_deref(), is_learner);
+        let placement = template::rack_and_role_settings(self.rack.as_deref(), is_learner);
         template::apply_settings(&text, &placement).ok_or_else(|| {
             FolderError::Invalid(
                 "these options give no valid configuration: check the ports and the rack".to_owned(),
@@ -273,14 +275,17 @@ impl NodeFolder {
 
     /// Generates the first join token, and stores the request with which the node registers it at its first start.
     fn create_first_token(&self, cluster: &ClusterName, authority: &Authority) -> io::Result<JoinToken> {
-        let token = JoinToken::generate(cluster.clone(), authority.hash())?;
+        let token = JoinToken::generate(cluster.clone(), authority.pinning_hash())?;
         let create_token = Change::Create {
             key: token.public_key(),
-            authority: token.authority,
+            authority: token.authority_hash,
             uses: FIRST_TOKEN_USES,
             lifetime: FIRST_TOKEN_LIFETIME,
         };
-        self.write(FIRST_TOKEN_FILE, NodeRequest::Enroll(EnrollmentRequest::Change(create_token)).encode())?;
+        self.write_file(
+            FIRST_TOKEN_FILE,
+            NodeRequest::Enroll(EnrollmentRequest::Change(create_token)).encode(),
+        )?;
         Ok(token)
     }
 
@@ -288,13 +293,14 @@ impl NodeFolder {
     fn mark_and_copy_ca(&self, ca_path: &Path) -> io::Result<()> {
         // A CA that is mounted read-only stays unmarked.
         let _ = FOUNDED_COMMENT.append_to_file(ca_path);
-        self.write("ca.pem", read_without_keys(ca_path).map_err(io::Error::other)?)
+        self.write_file("ca.pem", read_without_private_keys(ca_path).map_err(io::Error::other)?)
     }
 
     /// Checks that neither a node nor the CA of this directory belongs to a cluster. An earlier `init` may be repeated.
     fn check_unused_by_cluster(&self, data_dir: &Path) -> Result<(), FolderError> {
         // A node writes its ID into the marker once it is a member, and deletes the token file once it has registered the token.
-        let has_been_member = fs::read(self.path.join(MARKER_FILE)).is_ok_and(|marker| !marker.is_empty());
+        let has_been_member =
+            fs::read(self.path.join(ENROLLED_MARKER_FILE)).is_ok_and(|marker| !marker.is_empty());
         let is_repeated_init = self.path.join(FIRST_TOKEN_FILE).exists() && !has_been_member;
         let is_configured = self.file().exists() && !is_repeated_init;
         // A data directory that cannot be read counts as used.
@@ -358,12 +364,12 @@ impl NodeFolder {
     /// token's CA.
     pub fn check_token(&self, token: &JoinToken) -> Result<(), FolderError> {
         // A directory without a readable certificate belongs to no cluster.
-        let Ok(credentials) = self.credentials() else { return Ok(()) };
+        let Ok(credentials) = self.read_credentials() else { return Ok(()) };
         let cluster = &credentials.identity().cluster;
         if *cluster != token.cluster {
             return Err(self.occupied_error(format!("belongs to cluster {cluster}: use an empty directory")));
         }
-        if !token.is_trusted_by(&credentials) {
+        if !token.pins_authority_of(&credentials) {
             return Err(self.occupied_error(format!(
                 "belongs to another cluster that is also named {cluster}, whose CA differs from the token's: use an \
                  empty directory; if you have replaced the CA of this cluster, copy its current ca.pem here instead"
@@ -391,27 +397,27 @@ impl NodeFolder {
         config_text: &str,
         data_dir: &Path,
     ) -> io::Result<()> {
-        self.write(CONFIG_FILE, ENROLLED_COMMENT.append_to_text(config_text))?;
+        self.write_file(CONFIG_FILE, ENROLLED_COMMENT.append_to_text(config_text))?;
         if let Ok(node_file) = NodeFile::read(&self.file()) {
             // A cached cluster ID and generation are those of a former node.
-            node_file.forget_lineage();
+            node_file.remove_cached_lineage();
         }
         fs::create_dir_all(data_dir)?;
         // A second marker in the data directory shows later whether that directory was lost.
-        fs::File::create(data_dir.join(MARKER_FILE))?.sync_all()?;
-        sync(data_dir)?;
+        fs::File::create(data_dir.join(ENROLLED_MARKER_FILE))?.sync_all()?;
+        sync_path(data_dir)?;
         locked_folder.sync()?;
         // This makes the entry of the directory in its parent durable.
         locked_folder.sync_name()
     }
 
     /// Writes a file in this directory. Only the owner can read a private key.
-    pub(super) fn write(&self, name: &str, content: impl AsRef<[u8]>) -> io::Result<()> {
+    pub(super) fn write_file(&self, name: &str, content: impl AsRef<[u8]>) -> io::Result<()> {
         let visibility = if name.ends_with(".key") { Visibility::Owner } else { Visibility::Everyone };
         write_file(&self.path.join(name), content.as_ref(), visibility)
     }
 
-    fn credentials(&self) -> Result<Credentials, FolderError> {
+    fn read_credentials(&self) -> Result<Credentials, FolderError> {
         Ok(NodeFile::read(&self.file())?.runnable.tls.files().read()?)
     }
 
@@ -425,6 +431,6 @@ impl NodeFolder {
 }
 
 /// Syncs a file or a directory.
-pub(super) fn sync(path: &Path) -> io::Result<()> {
+pub(super) fn sync_path(path: &Path) -> io::Result<()> {
     fs::File::open(path)?.sync_all()
 }

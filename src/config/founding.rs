@@ -18,7 +18,9 @@ use std::{fs, io};
 
 use super::directive::{ENROLLED_COMMENT, FOUNDED_COMMENT};
 use super::file::NodeFile;
-use super::layout::{AUTHORITY_DIR, CONFIG_FILE, DATA_DIR, FIRST_TOKEN_FILE, MARKER_FILE, lacks_store};
+use super::layout::{
+    AUTHORITY_DIR, CONFIG_FILE, DATA_DIR, ENROLLED_MARKER_FILE, FIRST_TOKEN_FILE, lacks_store,
+};
 use crate::base::id::ClusterName;
 use crate::driver::{Folder as _, Owner, SegmentStorage, Storage as _, StorageError, SystemFolder};
 use crate::formation::Founding;
@@ -48,12 +50,12 @@ impl NodeFile {
 
     /// Returns whether this is the `node.yaml` of a [node directory](super::NodeFolder), as opposed to a file written by hand.
     fn is_in_node_directory(&self) -> bool {
-        self.path.ends_with(CONFIG_FILE) && self.path.with_file_name(MARKER_FILE).exists()
+        self.path.ends_with(CONFIG_FILE) && self.path.with_file_name(ENROLLED_MARKER_FILE).exists()
     }
 
     /// Returns whether the marker file has the ID of this node, which the node writes once it is a member.
     pub(super) fn has_been_member(&self) -> bool {
-        let marker = fs::read(self.path.with_file_name(MARKER_FILE)).unwrap_or_default();
+        let marker = fs::read(self.path.with_file_name(ENROLLED_MARKER_FILE)).unwrap_or_default();
         marker.trim_ascii() == self.settings.node_id.to_string().as_bytes()
     }
 
@@ -120,13 +122,13 @@ pub(super) fn has_unused_store_at(data_dir: &Path) -> bool {
 /// Writes the founding record. The directory must have no store, or an unused one.
 pub(super) fn write_founding_record(data_folder: &SystemFolder, owner: &Owner) -> Result<(), StorageError> {
     clear_store(data_folder)?;
-    let salt = draw_segment_salt().map_err(|error| folder_error(data_folder, &error))?;
+    let salt = random_segment_salt().map_err(|error| folder_error(data_folder, &error))?;
     let cloned_handle = data_folder.share();
     SegmentStorage::open(cloned_handle, owner, salt)?.write(&Durable::founding_record(owner.node))
 }
 
 /// Returns a random salt for the segments of a new store.
-pub(super) fn draw_segment_salt() -> io::Result<u64> {
+pub(super) fn random_segment_salt() -> io::Result<u64> {
     let stream_index = 0;
     Ok(system_entropy()?.stream("segment salt", stream_index).draw())
 }

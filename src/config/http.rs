@@ -56,7 +56,7 @@ pub(super) struct HttpEndpoint {
 
 impl HttpEndpoint {
     /// Listens, and collects the metrics of this process from now on, unless the application does.
-    pub(super) fn open(address: SocketAddr) -> io::Result<HttpEndpoint> {
+    pub(super) fn bind(address: SocketAddr) -> io::Result<HttpEndpoint> {
         static EXPORTER: OnceLock<Option<Exporter>> = OnceLock::new();
         let socket = bind_socket(address, Type::STREAM)?;
         socket.listen(BACKLOG)?;

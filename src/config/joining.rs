@@ -35,8 +35,8 @@ use super::data::DataState;
 use super::file::NodeFile;
 use super::folder::{FolderError, FolderState, NodeFolder};
 use super::layout::{
-    AUTHORITY_DIR, CONFIG_FILE, DATA_DIR, FIRST_TOKEN_FILE, MARKER_FILE, REMOVED_PREFIX, has_store,
-    is_permanent_entry,
+    AUTHORITY_DIR, CONFIG_FILE, DATA_DIR, ENROLLED_MARKER_FILE, FIRST_TOKEN_FILE, REMOVED_PREFIX, has_store,
+    stays_in_data_dir,
 };
 use super::settings::{TlsPaths, check_address};
 use super::template::{self, NodeOptions};
@@ -48,7 +48,7 @@ use crate::driver::SystemFolder;
 use crate::node::{Caller, Lineage, Members};
 use crate::quic::{
     Authority, Client, ClientConfig, Credentials, Environment, Inspection, JoinConfig, JoinError, Setting,
-    TokenError, Welcome, certificates_in_pem, generate_key,
+    TokenError, Welcome, certificates_to_pem, generate_key,
 };
 
 /// The private key of a pending join. It is kept until the join completes, so that a retry uses the same key.
@@ -107,13 +107,13 @@ enum Plan {
         replaces: Option<NodeId>,
     },
     /// Request admission again with the key of this node, which has not joined yet.
-    Repeat(NodeId),
+    RepeatAdmission(NodeId),
 }
 
 /// The outcome of a request that the cluster has accepted.
 struct Admission {
     /// Private key of the node, in PEM.
-    key: String,
+    private_key: String,
     /// What a member has reported after it reached the node's address. `None` if its release cannot do that.
     inspection: Option<Inspection>,
     /// The cluster's response, with the ID and certificate of the node.
@@ -165,7 +165,7 @@ impl NodeFolder {
                 join_config.replaces = join_config.replaces.or(former);
                 fs::read_to_string(self.path().join(PENDING_KEY_FILE)).ok()
             }
-            Plan::Repeat(node) => {
+            Plan::RepeatAdmission(node) => {
                 // The cluster ignores this while `node` keeps its ID. If the node gets another ID, it replaces its earlier one.
                 join_config.replaces = join_config.replaces.or(Some(node));
                 fs::read_to_string(self.path().join("node.key")).ok()
@@ -185,7 +185,7 @@ impl NodeFolder {
         {
             admission = self.request_admission(&join_config, None).await;
         }
-        let Admission { key, inspection, welcome } = admission?;
+        let Admission { private_key: key, inspection, welcome } = admission?;
         let lineage = fetch_lineage(&welcome, &key, &join_config).await;
         let locked_folder = self.lock()?;
         if fs::read(self.file()).ok() != initial_config_bytes {
@@ -193,7 +193,7 @@ impl NodeFolder {
                 self.occupied_error("was set up by another command meanwhile: run `join` again".to_owned())
             );
         }
-        let config_text = self.render_config(&welcome, inspection.as_ref(), &join_config, options)?;
+        let config_text = self.render_config_file(&welcome, inspection.as_ref(), &join_config, options)?;
         let archive_dirs = self.install_files(&locked_folder, &key, &welcome, &config_text)?;
         if let Some(lineage) = lineage {
             NodeFile::read(&self.file())?.remember_lineage(lineage).map_err(|error| self.io_error(error))?;
@@ -260,7 +260,7 @@ impl NodeFolder {
             Ok(members) if is_member(&members, node) || members.removed.contains(&node) => {
                 return Ok(Plan::Enroll { replaces: Some(node) });
             }
-            _ if !has_joined => return Ok(Plan::Repeat(node)),
+            _ if !has_joined => return Ok(Plan::RepeatAdmission(node)),
             // A cluster that has a leader does not know the node, whose data says that it is a member.
             Ok(members) if members.leader.is_some() && data_state == DataState::Member => {
                 return Err(self.occupied_error(format!(
@@ -290,8 +290,8 @@ impl NodeFolder {
                 "has a node's data, but no {CONFIG_FILE}: put that file back, or move the directory data away"
             )));
         }
-        if let Ok(credentials) = self.tls_paths().files().read()
-            && join_config.token.is_trusted_by(&credentials)
+        if let Ok(credentials) = self.default_tls_paths().files().read()
+            && join_config.token.pins_authority_of(&credentials)
             && let Caller::Node(former) = credentials.identity().caller
         {
             return Ok(Plan::Enroll { replaces: Some(former) });
@@ -404,13 +404,13 @@ impl NodeFolder {
             welcome = join_config.enroll(&environment, &key) => welcome?,
             never = self.sign_joins_forever(&join_config) => match never {},
         };
-        Ok(Admission { key, inspection, welcome })
+        Ok(Admission { private_key: key, inspection, welcome })
     }
 
     fn create_pending_key(&self) -> Result<String, FolderError> {
         let key = generate_key()?;
         let _lock = self.lock()?;
-        self.write(PENDING_KEY_FILE, &key).map_err(|error| self.io_error(error))?;
+        self.write_file(PENDING_KEY_FILE, &key).map_err(|error| self.io_error(error))?;
         Ok(key)
     }
 
@@ -446,7 +446,8 @@ impl NodeFolder {
         let credentials =
             authority.issue_without_expiry(principal, join_config.token.cluster.clone()).ok()?;
         // The client trusts the CAs in the node's `ca.pem`, if that file exists and accepts the certificate.
-        let credentials = credentials.clone().trusted_by_file(&self.tls_paths().ca).unwrap_or(credentials);
+        let credentials =
+            credentials.clone().trusted_by_file(&self.default_tls_paths().ca).unwrap_or(credentials);
         let client = open_client(&credentials, join_config.members.clone()).ok()?;
         let signing_result = client.sign_pending_joins(authority).await;
         client.close();
@@ -454,7 +455,7 @@ impl NodeFolder {
     }
 
     /// Returns the YAML file of a joining node. An existing file keeps its other settings, and if possible its layout.
-    fn render_config(
+    fn render_config_file(
         &self,
         welcome: &Welcome,
         inspection: Option<&Inspection>,
@@ -470,13 +471,13 @@ impl NodeFolder {
         let inherited_rack = replaced_member.and_then(|member| member.rack.as_deref());
         let rack = self.rack.as_deref().or(inherited_rack);
         let is_learner = self.is_learner || replaced_member.is_some_and(|member| !member.votes);
-        let mut changes = template::placement_settings(rack, is_learner);
+        let mut changes = template::rack_and_role_settings(rack, is_learner);
         let text = match fs::read(self.file()) {
             Ok(existing_bytes) => {
                 let settings = NodeFile::read(&self.file())?.settings;
                 changes.extend(template::successor_settings(
                     &settings,
-                    &self.tls_paths(),
+                    &self.default_tls_paths(),
                     welcome.node,
                     &join_config.address,
                     &peers,
@@ -486,7 +487,7 @@ impl NodeFolder {
                 if inspection.is_some() && !is_learner && !settings.votes {
                     changes.push(template::setting(Some("raft"), "learner", &false));
                 }
-                self.edit_config(&existing_bytes, &changes)
+                self.edit_config_file(&existing_bytes, &changes)
             }
             // The directory has no configuration file yet.
             Err(_) => {
@@ -500,7 +501,7 @@ impl NodeFolder {
                 "cannot make a valid {CONFIG_FILE} from these options and the cluster's settings"
             )));
         };
-        let mut inherited_settings = template::baseline_settings(&welcome.settings);
+        let mut inherited_settings = template::raft_and_partitioning_settings(&welcome.settings);
         if let Some(inspection) = inspection {
             inherited_settings.extend_from_slice(&inspection.settings);
         }
@@ -510,15 +511,15 @@ impl NodeFolder {
     /// Returns the existing file with `changes`, or `None` if that gives no valid file.
     ///
     /// If the layout of the file prevents an edit, this saves a copy, and regenerates the text with one line for each key.
-    fn edit_config(&self, existing_bytes: &[u8], changes: &[Setting]) -> Option<String> {
+    fn edit_config_file(&self, existing_bytes: &[u8], changes: &[Setting]) -> Option<String> {
         // A file with an invalid text encoding is treated as empty.
         let text = decode(existing_bytes).unwrap_or_default();
         if let Some(edited_text) = template::apply_settings(&text, changes) {
             return Some(edited_text);
         }
         tracing::warn!("{CONFIG_FILE} was regenerated; your previous version is in {CONFIG_FILE}.earlier");
-        self.write(&format!("{CONFIG_FILE}.earlier"), existing_bytes).ok()?;
-        template::apply_settings(&template::regenerate(&text)?, changes)
+        self.write_file(&format!("{CONFIG_FILE}.earlier"), existing_bytes).ok()?;
+        template::apply_settings(&template::with_one_key_per_line(&text)?, changes)
     }
 
     /// Writes the files of an admitted node. Returns the directories that have received those of a former one.
@@ -544,12 +545,12 @@ impl NodeFolder {
             archive_dirs.extend(self.archive_former_files(key, former)?);
             if let Some(former) = former {
                 // The marker records that the former node has been a member, so it counts as lost once its data is moved.
-                self.write(MARKER_FILE, former.to_string())?;
+                self.write_file(ENROLLED_MARKER_FILE, former.to_string())?;
                 archive_dirs.extend(move_data_aside(&data_dir, former)?);
             }
-            self.write("ca.pem", certificates_in_pem(&welcome.authorities))?;
-            self.write("node.pem", certificates_in_pem(welcome.chain()))?;
-            self.write("node.key", key)?;
+            self.write_file("ca.pem", certificates_to_pem(&welcome.authorities))?;
+            self.write_file("node.pem", certificates_to_pem(welcome.chain()))?;
+            self.write_file("node.key", key)?;
             remove_if_present(&self.path().join(FIRST_TOKEN_FILE))?;
             self.finish_setup(locked_folder, config_text, &data_dir)?;
             remove_if_present(&self.path().join(PENDING_KEY_FILE))?;
@@ -584,14 +585,14 @@ impl NodeFolder {
         fs::create_dir_all(self.path().join(&dir_name))?;
         for file in [CONFIG_FILE, "ca.pem", "node.pem", "node.key"] {
             if let Ok(content) = fs::read(self.path().join(file)) {
-                self.write(&format!("{dir_name}/{file}"), content)?;
+                self.write_file(&format!("{dir_name}/{file}"), content)?;
             }
         }
         Ok(Some(self.path().join(dir_name)))
     }
 
     /// Returns the paths at which `init`, `join` and `restore` put the certificates of the node.
-    pub(super) fn tls_paths(&self) -> TlsPaths {
+    pub(super) fn default_tls_paths(&self) -> TlsPaths {
         let dir = self.path();
         TlsPaths { ca: dir.join("ca.pem"), cert: dir.join("node.pem"), key: dir.join("node.key") }
     }
@@ -607,12 +608,12 @@ fn move_data_aside(data_dir: &Path, former: NodeId) -> io::Result<Option<PathBuf
     let removed_dir = data_dir.join(format!("{REMOVED_PREFIX}{former}"));
     fs::create_dir_all(&removed_dir)?;
     for entry in fs::read_dir(data_dir)?.collect::<io::Result<Vec<_>>>()? {
-        if !is_permanent_entry(&entry.file_name().to_string_lossy()) {
+        if !stays_in_data_dir(&entry.file_name().to_string_lossy()) {
             fs::rename(entry.path(), removed_dir.join(entry.file_name()))?;
         }
     }
-    super::folder::sync(&removed_dir)?;
-    super::folder::sync(data_dir)?;
+    super::folder::sync_path(&removed_dir)?;
+    super::folder::sync_path(data_dir)?;
     Ok(Some(removed_dir))
 }
 

@@ -118,7 +118,7 @@ pub(super) fn connection_limits(
     section: &Section,
     budget: MemoryBudget,
 ) -> Result<ConnectionLimits, ConfigError> {
-    let defaults = budget.connections(ConnectionLimits::default());
+    let defaults = budget.resize_connection_limits(ConnectionLimits::default());
     let mut limits = read_connection_keys(section, defaults)?;
     let connections_max = limits.connections_max;
     let client_connections_max = limits.client_connections_max;

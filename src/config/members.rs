@@ -24,7 +24,7 @@ const LINEAGE_CACHE: &str = "lineage";
 /// The two places of a cache.
 struct CachePaths {
     /// The path of the configuration file, with the name of the cache as its extension.
-    next_to_file: PathBuf,
+    next_to_config: PathBuf,
     in_data_dir: PathBuf,
 }
 
@@ -44,7 +44,7 @@ impl NodeFile {
 
     /// Returns the cached addresses of the members. Skips a file that is unreadable, and a line that is no address.
     pub(super) fn remembered_addresses(&self) -> Vec<PeerName> {
-        let CachePaths { next_to_file, in_data_dir } = self.cache_paths(MEMBERS_CACHE);
+        let CachePaths { next_to_config: next_to_file, in_data_dir } = self.cache_paths(MEMBERS_CACHE);
         let mut addresses = Vec::new();
         for path in [next_to_file, in_data_dir] {
             let Ok(text) = fs::read_to_string(path) else { continue };
@@ -56,7 +56,7 @@ impl NodeFile {
     /// Returns the lineage of the node's cluster, if the node, `join`, a recovery or a restore has recorded it.
     #[must_use]
     pub fn lineage(&self) -> Option<Lineage> {
-        let CachePaths { next_to_file, in_data_dir } = self.cache_paths(LINEAGE_CACHE);
+        let CachePaths { next_to_config: next_to_file, in_data_dir } = self.cache_paths(LINEAGE_CACHE);
         let read_lineage = |path: &Path| fs::read_to_string(path).ok()?.parse::<Lineage>().ok();
         // A copy in the data directory is the newer one, because a successful write next to the file deletes it.
         read_lineage(&in_data_dir).or_else(|| read_lineage(&next_to_file))
@@ -90,11 +90,11 @@ impl NodeFile {
     ///
     /// Fails if that directory is not writable.
     pub fn remember_members(&self, members: &Members) -> io::Result<()> {
-        write_cache(&self.cache_paths(MEMBERS_CACHE).next_to_file, &address_lines(members))
+        write_cache(&self.cache_paths(MEMBERS_CACHE).next_to_config, &address_lines(members))
     }
 
     /// Stores the addresses of the members for the running node, which can fall back to its data directory.
-    pub(super) fn remember_members_with_fallback(&self, members: &Members) -> io::Result<()> {
+    pub(super) fn cache_members_with_fallback(&self, members: &Members) -> io::Result<()> {
         self.write_cache_with_fallback(MEMBERS_CACHE, &address_lines(members))
     }
 
@@ -108,14 +108,14 @@ impl NodeFile {
     }
 
     /// Forgets the lineage, because the node begins without the data of that cluster.
-    pub(super) fn forget_lineage(&self) {
+    pub(super) fn remove_cached_lineage(&self) {
         self.remove_cache(LINEAGE_CACHE);
     }
 
     /// Forgets the members and the lineage after a restore or a recovery, and stores the new `lineage` if there is one.
-    pub(super) fn reset_caches(&self, lineage: Option<Lineage>) {
+    pub(super) fn reset_member_and_lineage_caches(&self, lineage: Option<Lineage>) {
         self.remove_cache(MEMBERS_CACHE);
-        self.forget_lineage();
+        self.remove_cached_lineage();
         if let Some(lineage) = lineage {
             let _ = self.remember_lineage(lineage);
         }
@@ -123,7 +123,7 @@ impl NodeFile {
 
     /// Stores a cache next to the configuration file or, if that fails, in the data directory.
     fn write_cache_with_fallback(&self, cache_name: &str, text: &str) -> io::Result<()> {
-        let CachePaths { next_to_file, in_data_dir } = self.cache_paths(cache_name);
+        let CachePaths { next_to_config: next_to_file, in_data_dir } = self.cache_paths(cache_name);
         if write_cache(&next_to_file, text).is_err() {
             return write_cache(&in_data_dir, text);
         }
@@ -132,14 +132,14 @@ impl NodeFile {
     }
 
     fn remove_cache(&self, cache_name: &str) {
-        let CachePaths { next_to_file, in_data_dir } = self.cache_paths(cache_name);
+        let CachePaths { next_to_config: next_to_file, in_data_dir } = self.cache_paths(cache_name);
         let _ = fs::remove_file(next_to_file);
         let _ = fs::remove_file(in_data_dir);
     }
 
     fn cache_paths(&self, cache_name: &str) -> CachePaths {
         CachePaths {
-            next_to_file: self.path.with_extension(cache_name),
+            next_to_config: self.path.with_extension(cache_name),
             in_data_dir: self.runnable.data_dir.join(cache_name),
         }
     }

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use super::file::{NodeFile, NodeFileError};
 use super::folder::{FolderError, NodeFolder};
-use super::founding::{draw_segment_salt, write_founding_record};
-use super::layout::{AUTHORITY_DIR, CONFIG_FILE, DATA_DIR, FIRST_TOKEN_FILE, MARKER_FILE};
+use super::founding::{random_segment_salt, write_founding_record};
+use super::layout::{AUTHORITY_DIR, CONFIG_FILE, DATA_DIR, ENROLLED_MARKER_FILE, FIRST_TOKEN_FILE};
 use super::survivors::{find_conflict, reaches_quorum};
 use crate::application::state_machine::StateMachine;
 use crate::base::id::PeerName;
@@ -21,7 +21,7 @@ use crate::node::{Durable, ForcedRecovery};
 use crate::quic::Credentials;
 use crate::storage::backup::{
     Backup, BackupError, Contents, abandon_restore, back_up_with_database, begin_restore, check_restored,
-    check_vacant, has_node_data, lock_output, verify_database,
+    check_vacant, has_node_data, lock_backup_path, verify_database,
 };
 
 /// The reason why an operation on a stopped node has failed.
@@ -88,7 +88,7 @@ impl NodeFile {
         backup_path: &Path,
     ) -> Result<Contents, OfflineError> {
         let (mut storage, owner) = self.open_read_only(&state_machine)?;
-        let backup_result = lock_output(backup_path).and_then(|(output_folder, file_name)| {
+        let backup_result = lock_backup_path(backup_path).and_then(|(output_folder, file_name)| {
             back_up_with_database(&mut storage, &mut state_machine, &owner, &output_folder, file_name)
         });
         match backup_result {
@@ -144,7 +144,7 @@ impl NodeFile {
         }
         let owner = self.owner()?;
         let backup = backup.for_owner(&owner)?;
-        let salt = draw_segment_salt().map_err(BackupError::from)?;
+        let salt = random_segment_salt().map_err(BackupError::from)?;
         let data_folder = SystemFolder::claim(&self.runnable.data_dir)?;
         check_vacant(&data_folder)?;
         let credentials = self.credentials()?;
@@ -154,7 +154,7 @@ impl NodeFile {
         let lineage = backup.survivor().map_err(BackupError::from)?.lineage(owner.node);
         let contents =
             backup.restore_to(&data_folder, |folder| SegmentStorage::open(folder, &owner, salt))?;
-        self.reset_caches(lineage);
+        self.reset_member_and_lineage_caches(lineage);
         Ok(contents)
     }
 
@@ -224,8 +224,11 @@ impl NodeFile {
         // The file of the first token exists until the first node has bootstrapped its cluster.
         let is_fresh_from_init = || has_sibling(FIRST_TOKEN_FILE);
         let needs_only_data = is_backup_of_this_node && !is_fresh_from_init();
-        let is_set_up_by_init =
-            || self.path.ends_with(CONFIG_FILE) && has_sibling(MARKER_FILE) && has_sibling(AUTHORITY_DIR);
+        let is_set_up_by_init = || {
+            self.path.ends_with(CONFIG_FILE)
+                && has_sibling(ENROLLED_MARKER_FILE)
+                && has_sibling(AUTHORITY_DIR)
+        };
         if !needs_only_data && is_set_up_by_init() {
             // Removing the file name leaves the directory.
             let node_dir = self.path.with_file_name("");
@@ -366,7 +369,7 @@ impl NodeFile {
     /// Stores the lineage after a recovery, and forgets the addresses of the former members.
     #[doc(hidden)]
     pub fn note_recovery(&self, recovery: &ForcedRecovery) {
-        self.reset_caches(recovery.lineage(self.settings.node_id));
+        self.reset_member_and_lineage_caches(recovery.lineage(self.settings.node_id));
     }
 }
 

@@ -16,7 +16,7 @@ use super::error::{ConfigError, WHOLE_FILE, check_positive, invalid_value, line_
 use super::settings::{GossipSettings, Settings};
 use super::{limits, partitioning, paths, quantity, recorder, top_level};
 use crate::base::id::{NameError, NodeId, PeerName};
-use crate::base::redact::{KEY_PLACEHOLDER, find_key, is_base64, redact};
+use crate::base::redact::{PRIVATE_KEY_PLACEHOLDER, find_private_key, is_base64, redact};
 use crate::node::{Limits, StartOptions};
 use crate::raft::{Timing, TimingError};
 use crate::swim;
@@ -143,7 +143,7 @@ impl Settings {
         let (node_id, bind_address) = required_keys(&cluster)?;
         let timing = read_timing(&cluster.raft)?;
         let memory_budget = limits::memory_budget(cluster.memory_bytes.as_ref())?;
-        let default_limits = memory_budget.limits(Limits::default());
+        let default_limits = memory_budget.resize_limits(Limits::default());
         let raft_limits = read_raft_limits(&cluster.raft, default_limits)?;
         let limits = limits::request_limits(&cluster.limits, raft_limits)?;
         let connections = limits::connection_limits(&cluster.limits, memory_budget)?;
@@ -219,7 +219,7 @@ fn to_config_error(error: &serde_saphyr::Error, key_path: Option<&str>, text: &s
     let problem = explain_error(&error.to_string(), source_line);
     let redact_secrets = |message: &str| match source_line.map(str::trim) {
         Some(source_line) if may_be_part_of_private_key(source_line, text) => {
-            redact(&message.replace(source_line, KEY_PLACEHOLDER))
+            redact(&message.replace(source_line, PRIVATE_KEY_PLACEHOLDER))
         }
         Some(_) | None => redact(message),
     };
@@ -228,7 +228,7 @@ fn to_config_error(error: &serde_saphyr::Error, key_path: Option<&str>, text: &s
 
 /// Returns whether a line is base64, and `text` contains a private key. `redact` cannot recognize a short line by itself.
 fn may_be_part_of_private_key(line: &str, text: &str) -> bool {
-    !line.is_empty() && line.chars().all(is_base64) && find_key(text).is_some()
+    !line.is_empty() && line.chars().all(is_base64) && find_private_key(text).is_some()
 }
 
 /// Returns a line of `text`, counted from 1.
@@ -254,7 +254,7 @@ fn has_cluster_section(text: &str) -> bool {
 fn wrong_file_error(text: &str, line: Option<u64>) -> ConfigError {
     let problem = if text.trim().is_empty() {
         "it is empty: use the file of a node, with the section `cluster`, or a client's file from `access issue`"
-    } else if find_key(text).is_some() {
+    } else if find_private_key(text).is_some() {
         "it is a certificate or a key: use the YAML file of a node, and pass a certificate as `--operator` in the CLI"
     } else {
         "it has no section `cluster`: use the YAML file of a node, or begin its settings with the line `cluster:`"

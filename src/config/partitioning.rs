@@ -80,7 +80,7 @@ pub(super) fn read(
         weight: read_positive("weight", section.weight.as_ref())?.unwrap_or(DEFAULT_WEIGHT),
         rack: rack.map(str::to_owned),
         settings: read_controller_settings(section)?,
-        replicas: memory.replicas(read_replication_settings(section)?),
+        replicas: memory.resize_replica_settings(read_replication_settings(section)?),
         features: FEATURE_LEVEL,
     };
     let virtual_nodes =

@@ -7,7 +7,7 @@ use serde_saphyr::Spanned;
 
 use super::error::{ConfigError, invalid_value};
 use super::settings::TlsPaths;
-use crate::base::redact::find_key;
+use crate::base::redact::find_private_key;
 
 /// The section `tls` of a file.
 #[derive(Deserialize)]
@@ -37,7 +37,7 @@ fn resolve_pem_path(
     configured: &Spanned<PathBuf>,
     base_dir: &Path,
 ) -> Result<PathBuf, ConfigError> {
-    let looks_like_private_key = find_key(&configured.value.to_string_lossy()).is_some();
+    let looks_like_private_key = find_private_key(&configured.value.to_string_lossy()).is_some();
     if looks_like_private_key && !base_dir.join(&configured.value).exists() {
         return Err(invalid_value(
             setting_name,

@@ -29,10 +29,10 @@ use std::path::{Path, PathBuf};
 
 use super::directive::{ENROLLED_COMMENT, FOUNDED_COMMENT};
 use super::file::NodeFile;
-use super::folder::{FolderError, NodeFolder, sync};
-use super::founding::draw_segment_salt;
+use super::folder::{FolderError, NodeFolder, sync_path};
+use super::founding::random_segment_salt;
 use super::joining::remove_if_present;
-use super::layout::{AUTHORITY_DIR, CONFIG_FILE, DATA_DIR, FIRST_TOKEN_FILE, MARKER_FILE};
+use super::layout::{AUTHORITY_DIR, CONFIG_FILE, DATA_DIR, ENROLLED_MARKER_FILE, FIRST_TOKEN_FILE};
 use super::offline::{OfflineError, check_restore_has_no_conflict};
 use super::settings::{Settings, check_address};
 use super::template::{self, NodeOptions};
@@ -42,7 +42,7 @@ use crate::base::id::PeerName;
 use crate::base::redact::redact_path;
 use crate::driver::{Owner, SegmentStorage, SystemFolder};
 use crate::node::Caller;
-use crate::quic::{Authority, CredentialFiles, Credentials, Identity, read_without_keys};
+use crate::quic::{Authority, CredentialFiles, Credentials, Identity, read_without_private_keys};
 use crate::storage::backup::{Backup, BackupError, Contents, check_vacant, discard_store_for_restore};
 
 /// Name of the configuration file while the data is being restored.
@@ -134,7 +134,7 @@ impl NodeFolder {
         let config_text = self.restored_config_text(&owner, &address, existing_file.as_ref(), options)?;
         // The comment marks the node as set up, so that it never bootstraps a second cluster.
         let config_text = ENROLLED_COMMENT.append_to_text(&config_text);
-        let data_folder = SystemFolder::claim(&self.data_dir_in(&config_text))?;
+        let data_folder = SystemFolder::claim(&self.configured_data_dir(&config_text))?;
         let was_interrupted = existing_file.is_none() && self.path().join(STAGED_CONFIG_FILE).exists();
         if was_interrupted {
             // No node has used the data of the earlier attempt, so it is discarded.
@@ -155,7 +155,7 @@ impl NodeFolder {
         // The comment keeps `init` from reusing the CA. A failure is ignored, because the CA may be mounted read-only.
         let _ = FOUNDED_COMMENT.append_to_file(&self.path().join(AUTHORITY_DIR).join("ca.pem"));
         self.write_config(&config_text, existing_file.is_some()).map_err(|error| self.io_error(error))?;
-        let salt = draw_segment_salt().map_err(BackupError::from)?;
+        let salt = random_segment_salt().map_err(BackupError::from)?;
         let contents =
             backup.restore_to(&data_folder, |data_folder| SegmentStorage::open(data_folder, &owner, salt))?;
         if let Err(error) = self.write_enrollment_marker() {
@@ -167,12 +167,12 @@ impl NodeFolder {
         if existing_file.is_none() {
             self.publish_staged_config().map_err(|error| self.io_error(error))?;
         }
-        NodeFile::read(&self.file())?.reset_caches(lineage);
+        NodeFile::read(&self.file())?.reset_member_and_lineage_caches(lineage);
         Ok(contents)
     }
 
     /// Returns the data directory that a configuration file names, or else the default one.
-    fn data_dir_in(&self, config_text: &str) -> PathBuf {
+    fn configured_data_dir(&self, config_text: &str) -> PathBuf {
         let configured_dir =
             Settings::parse(config_text, self.path()).ok().and_then(|settings| settings.data_dir);
         configured_dir.unwrap_or_else(|| self.path().join(DATA_DIR))
@@ -203,24 +203,24 @@ impl NodeFolder {
     fn write_config(&self, config_text: &str, has_existing_file: bool) -> io::Result<()> {
         remove_if_present(&self.path().join(FIRST_TOKEN_FILE))?;
         if !has_existing_file {
-            return self.write(STAGED_CONFIG_FILE, config_text);
+            return self.write_file(STAGED_CONFIG_FILE, config_text);
         }
         remove_if_present(&self.path().join(STAGED_CONFIG_FILE))?;
-        self.write(CONFIG_FILE, config_text)
+        self.write_file(CONFIG_FILE, config_text)
     }
 
     /// Gives the staged configuration file its final name.
     fn publish_staged_config(&self) -> io::Result<()> {
         fs::rename(self.path().join(STAGED_CONFIG_FILE), self.file())?;
-        sync(self.path())
+        sync_path(self.path())
     }
 
     /// Writes the marker `enrolled` into the default data directory, as `init` and `join` do.
     fn write_enrollment_marker(&self) -> io::Result<()> {
         let data_dir = self.path().join(DATA_DIR);
         if data_dir.is_dir() {
-            fs::write(data_dir.join(MARKER_FILE), "")?;
-            sync(&data_dir)?;
+            fs::write(data_dir.join(ENROLLED_MARKER_FILE), "")?;
+            sync_path(&data_dir)?;
         }
         Ok(())
     }
@@ -273,11 +273,11 @@ impl NodeFolder {
         // The restored node is the only voter.
         let is_learner = false;
         let no_peers = &[];
-        let mut changes = template::placement_settings(self.rack.as_deref(), is_learner);
+        let mut changes = template::rack_and_role_settings(self.rack.as_deref(), is_learner);
         let text = if let Some(NodeFile { settings, .. }) = existing_file {
             changes.extend(template::successor_settings(
                 settings,
-                &self.tls_paths(),
+                &self.default_tls_paths(),
                 node,
                 address,
                 no_peers,
@@ -297,7 +297,7 @@ impl NodeFolder {
             return Ok(changed_text);
         }
         // The layout of the file may prevent an edit, so try again with one line for each key.
-        template::regenerate(&text)
+        template::with_one_key_per_line(&text)
             .and_then(|regenerated_text| template::apply_settings(&regenerated_text, &changes))
             .ok_or_else(|| {
                 FolderError::Invalid(
@@ -339,7 +339,7 @@ impl NodeFolder {
         let copy = archive_dir.join(name);
         fs::create_dir_all(copy.parent().unwrap_or(archive_dir)).map_err(io_error)?;
         fs::copy(original, &copy).map_err(io_error)?;
-        sync(&copy).map_err(io_error)
+        sync_path(&copy).map_err(io_error)
     }
 
     /// Copies the CA and the file of the trusted CAs into this directory. Archives the files that they replace.
@@ -356,8 +356,11 @@ impl NodeFolder {
             let path = self.path().join(name);
             let source_bytes = fs::read(&source).map_err(io_error)?;
             // A certificate file may also contain a private key, which must not be copied with it.
-            let content =
-                if name.ends_with(".key") { source_bytes.clone() } else { read_without_keys(&source)? };
+            let content = if name.ends_with(".key") {
+                source_bytes.clone()
+            } else {
+                read_without_private_keys(&source)?
+            };
             let is_up_to_date =
                 fs::read(&path).is_ok_and(|existing| existing == source_bytes || existing == content);
             if is_up_to_date {
@@ -368,7 +371,7 @@ impl NodeFolder {
             if name.starts_with(AUTHORITY_DIR) && path.is_symlink() {
                 fs::remove_file(&path).map_err(io_error)?;
             }
-            self.write(name, content).map_err(io_error)?;
+            self.write_file(name, content).map_err(io_error)?;
         }
         Ok(())
     }

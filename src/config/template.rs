@@ -95,7 +95,7 @@ fn non_default_settings(settings: &Settings) -> Vec<Setting> {
 }
 
 /// Returns the `raft` and `partitioning` keys of `shared`. A member of any release sends these; newer ones send more.
-pub(super) fn baseline_settings(shared: &SharedSettings) -> Vec<Setting> {
+pub(super) fn raft_and_partitioning_settings(shared: &SharedSettings) -> Vec<Setting> {
     let raft = shared.raft.iter().map(|(key, value)| setting(Some("raft"), key, value));
     let partitioning =
         shared.partitioning.iter().flatten().map(|(key, value)| setting(Some("partitioning"), key, value));
@@ -212,7 +212,7 @@ pub(super) fn render(
 }
 
 /// Returns the settings for a node's rack and role.
-pub(super) fn placement_settings(rack: Option<&str>, is_learner: bool) -> Vec<Setting> {
+pub(super) fn rack_and_role_settings(rack: Option<&str>, is_learner: bool) -> Vec<Setting> {
     let mut changes = Vec::new();
     if let Some(rack) = rack {
         // A JSON string is valid YAML, whatever characters the rack has.
@@ -263,7 +263,7 @@ pub(super) fn apply_settings(text: &str, changes: &[Setting]) -> Option<String> 
 }
 
 /// Returns an equivalent file in which every key has a line of its own.
-pub(super) fn regenerate(text: &str) -> Option<String> {
+pub(super) fn with_one_key_per_line(text: &str) -> Option<String> {
     let ParsedFile { settings, options, .. } = parse_text(text).ok()?;
     Some(settings.effective_with(&options))
 }

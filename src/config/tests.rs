@@ -144,7 +144,7 @@ fn partitioning_section_is_parsed_and_validated() {
     let plain = parse(PUBLISHED).unwrap().partitioning.unwrap();
     assert_eq!((plain.virtual_nodes, plain.replication_factor, plain.min_in_sync), (128, 3, None));
     let library = crate::node::Partitioning::default();
-    let replicas = MemoryBudget::MIN.replicas(library.replicas);
+    let replicas = MemoryBudget::MIN.resize_replica_settings(library.replicas);
     assert_eq!(plain.node, crate::node::Partitioning { replicas, ..library });
     let more = "    replication_factor: 5\n    min_in_sync: 4\n    weight: 7\n    fence_delay_ms: 4000\n    \
                 silence_max_ms: 20000\n    unfence_hold_ms: 100\n    replace_after_s: 0\n    moves_per_node: 3\n    \
@@ -198,7 +198,10 @@ fn sizes_can_have_units() {
 fn limits_section_is_parsed_and_validated() {
     let plain = parse(PUBLISHED).unwrap();
     let budget = MemoryBudget::MIN;
-    let defaults = (budget.connections(ConnectionLimits::default()), budget.limits(Limits::default()));
+    let defaults = (
+        budget.resize_connection_limits(ConnectionLimits::default()),
+        budget.resize_limits(Limits::default()),
+    );
     assert_eq!((plain.connections, plain.limits, plain.metrics_address), (defaults.0, defaults.1, None));
     let with = |lines: &str| PUBLISHED.replace("  raft:", &format!("  limits:\n{lines}  raft:"));
     let all = "    connections_max: 9\n    client_connections_max: 8\n    handshakes_max: 7\n    \
@@ -240,8 +243,8 @@ fn limits_section_is_parsed_and_validated() {
 fn priority_is_a_byte_and_is_printed_only_if_it_is_set() {
     let with = |priority| PUBLISHED.replace("  raft:\n", &format!("  raft:\n    priority: {priority}\n"));
     assert_eq!(ParsedFile::read(&with(7), Path::new("")).unwrap().options.priority, 7);
-    assert!(template::regenerate(&with(7)).unwrap().contains("    priority: 7\n"));
-    assert!(!template::regenerate(&with(0)).unwrap().contains("priority"));
+    assert!(template::with_one_key_per_line(&with(7)).unwrap().contains("    priority: 7\n"));
+    assert!(!template::with_one_key_per_line(&with(0)).unwrap().contains("priority"));
     assert!(parse(&with(256)).unwrap_err().to_string().contains("priority"));
 }
 
@@ -449,7 +452,13 @@ fn node_settings(more: &str) -> NodeSettings {
 fn file_and_code_have_the_same_defaults_except_for_the_budget_and_the_recorder() {
     let compared = |settings: NodeSettings| {
         let NodeSettings {
-            config, bind, connection_limits: connections, recorder, index_bytes, options, ..
+            config,
+            bind,
+            connection_limits: connections,
+            recorder,
+            record_index_bytes: index_bytes,
+            options,
+            ..
         } = settings;
         format!("{:#?}", (config, bind, connections, recorder, index_bytes, options.scrub_rate))
     };

@@ -11,15 +11,15 @@ use super::observed::ObservedNode;
 use crate::base::id::{NodeId, RequestId};
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::{Instant, WallSeconds};
-use crate::node::protocol::request::Purpose;
+use crate::node::protocol::request::RequestClass;
 use crate::node::{Caller, Event, Reply, Request, RequestTiming, Vitals};
 use crate::swim;
 
 /// Time for which the vitals report an incident. The alerting rules for the metrics use the same duration.
-const ALARM_WINDOW: Duration = Duration::from_mins(15);
+const INCIDENT_WINDOW: Duration = Duration::from_mins(15);
 
 /// Fills in the vitals that depend on the node's directory and transport. It must not block.
-pub(crate) type DescribeHost = Box<dyn Fn(&mut Vitals) + Send>;
+pub(crate) type HostDescriber = Box<dyn Fn(&mut Vitals) + Send>;
 
 /// The pending requests of a node, and the measurements for its vitals.
 pub(super) struct Callers {
@@ -30,15 +30,15 @@ pub(super) struct Callers {
     /// Start of the disk write that is in progress, if there is one.
     write_started_at: Option<Instant>,
     /// The last time that two processes used the same node ID.
-    last_duplicate_id: Option<Alarm>,
+    last_duplicate_id: Option<Incident>,
     /// The last time that a peer violated the Raft protocol.
-    last_raft_violation: Option<Alarm>,
-    pub(super) host_describer: Option<DescribeHost>,
+    last_raft_violation: Option<Incident>,
+    pub(super) host_describer: Option<HostDescriber>,
 }
 
 /// An event that needs an operator's attention.
 #[derive(Clone, Copy)]
-struct Alarm {
+struct Incident {
     at: Instant,
     /// The duplicated ID, or the peer that violated the protocol.
     node: NodeId,
@@ -47,7 +47,7 @@ struct Alarm {
 struct PendingRequest {
     reply_to: ReplyTo,
     /// The kind of request, which decides how it is measured.
-    purpose: Purpose,
+    purpose: RequestClass,
     /// Whether the caller is a client, and not an operator or a node.
     is_from_client: bool,
     received_at: Instant,
@@ -68,7 +68,7 @@ impl Callers {
     }
 
     /// Registers a request, and returns its ID.
-    pub(super) fn register(
+    pub(super) fn register_request(
         &mut self,
         now: Instant,
         from: Caller,
@@ -76,7 +76,7 @@ impl Callers {
         reply_to: ReplyTo,
     ) -> RequestId {
         let purpose = request.purpose();
-        let is_data_request = !matches!(purpose, Purpose::Health | Purpose::Management);
+        let is_data_request = !matches!(purpose, RequestClass::Health | RequestClass::Management);
         if is_data_request {
             self.latencies.count_request();
         }
@@ -88,7 +88,7 @@ impl Callers {
     }
 
     /// Records the latency of a request, or adds the vitals to a health reply, and passes the reply to its caller.
-    pub(super) fn reply(
+    pub(super) fn deliver_reply(
         &mut self,
         now: Instant,
         id: RequestId,
@@ -107,9 +107,11 @@ impl Callers {
             return;
         }
         match purpose {
-            Purpose::Command => self.latencies.record(Operation::Commit, now.saturating_since(received_at)),
-            Purpose::Read => self.latencies.record(Operation::Read, now.saturating_since(received_at)),
-            Purpose::Health => {
+            RequestClass::Command => {
+                self.latencies.record(Operation::Commit, now.saturating_since(received_at))
+            }
+            RequestClass::Read => self.latencies.record(Operation::Read, now.saturating_since(received_at)),
+            RequestClass::Health => {
                 let mut vitals = self.vitals(now, read_wall_clock());
                 vitals.is_disk_full = node.accepts_only_deletions();
                 // Clients do not learn when the certificates of other callers expire.
@@ -118,13 +120,13 @@ impl Callers {
                 }
                 reply.add_vitals(&vitals);
             }
-            Purpose::OtherData | Purpose::Management => {}
+            RequestClass::OtherData | RequestClass::Management => {}
         }
         reply_to(reply);
     }
 
     /// Drops all callers without a reply.
-    pub(super) fn clear(&mut self) {
+    pub(super) fn drop_pending_requests(&mut self) {
         self.pending_requests.clear();
     }
 
@@ -135,7 +137,7 @@ impl Callers {
             // A watch waits for a change, which is not read latency. `OtherData` excludes it from the measurement.
             RequestTiming::QueryWaits(id) => {
                 if let Some(pending_request) = self.pending_requests.get_mut(&id) {
-                    pending_request.purpose = Purpose::OtherData;
+                    pending_request.purpose = RequestClass::OtherData;
                 }
             }
             // A batch of produced records was acknowledged.
@@ -149,7 +151,7 @@ impl Callers {
         self.write_started_at = Some(now);
     }
 
-    pub(super) fn on_written(&mut self, now: Instant) {
+    pub(super) fn on_write_completed(&mut self, now: Instant) {
         if let Some(started_at) = self.write_started_at.take() {
             self.latencies.record(Operation::Sync, now.saturating_since(started_at));
         }
@@ -158,18 +160,18 @@ impl Callers {
     /// Remembers an event if the vitals report it as an incident.
     pub(super) fn on_event(&mut self, now: Instant, local_id: NodeId, event: &Event) {
         if let Event::Alarm { from: violating_peer, .. } = event {
-            self.last_raft_violation = Some(Alarm { at: now, node: *violating_peer });
+            self.last_raft_violation = Some(Incident { at: now, node: *violating_peer });
         } else if let Event::Gossip(swim::Event::IdConflict(node)) = event {
-            self.last_duplicate_id = Some(Alarm { at: now, node: *node });
+            self.last_duplicate_id = Some(Incident { at: now, node: *node });
         } else if let Event::Gossip(swim::Event::Fenced) = event {
             // This process has lost an ID conflict with another one.
-            self.last_duplicate_id = Some(Alarm { at: now, node: local_id });
+            self.last_duplicate_id = Some(Incident { at: now, node: local_id });
         }
     }
 
     fn vitals(&self, now: Instant, wall_time: WallSeconds) -> Vitals {
-        let node_if_recent = |last_incident: Option<Alarm>| match last_incident {
-            Some(incident) if now < incident.at + ALARM_WINDOW => Some(incident.node),
+        let node_if_recent = |last_incident: Option<Incident>| match last_incident {
+            Some(incident) if now < incident.at + INCIDENT_WINDOW => Some(incident.node),
             Some(_) | None => None,
         };
         let mut vitals = Vitals {

@@ -66,7 +66,7 @@ pub(crate) struct EventLoop<N: ?Sized, C, T, W> {
 
 impl<N: ?Sized, C, T, W> EventLoop<N, C, T, W> {
     /// Ends the node and notifies its observer, at most once. `Drop` calls it, so it runs even if the task is cancelled.
-    pub(super) fn finish(&mut self) {
+    pub(super) fn finish_once(&mut self) {
         if let Some(finish_callback) = self.finish_callback.take() {
             finish_callback(self);
         }
@@ -75,7 +75,7 @@ impl<N: ?Sized, C, T, W> EventLoop<N, C, T, W> {
 
 impl<N: ?Sized, C, T, W> Drop for EventLoop<N, C, T, W> {
     fn drop(&mut self) {
-        self.finish();
+        self.finish_once();
     }
 }
 
@@ -109,7 +109,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
 
     /// Sets the callback that adds facts about the node's directory and transport to its health reports.
     #[cfg(feature = "quic-base")]
-    pub(crate) fn set_host_describer(&mut self, describe: super::callers::DescribeHost) {
+    pub(crate) fn set_host_describer(&mut self, describe: super::callers::HostDescriber) {
         self.callers.host_describer = Some(describe);
     }
 
@@ -133,7 +133,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
         while let Ok(inbound) = self.inbox.try_recv() {
             reject_unhandled(inbound);
         }
-        self.callers.clear();
+        self.callers.drop_pending_requests();
         self.finish_node();
         self.transport.close().await;
         let close_result = timeout(CLOSE_TIMEOUT, self.workers.close()).await;
@@ -145,7 +145,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
 
     /// Ends the node, unless it has ended. The workers close its store and drop its state machine, because both may block.
     fn finish_node(&mut self) {
-        let Some(Teardown { close_task, drop_job }) = self.node.finish() else { return };
+        let Some(Teardown { close_task, drop_job }) = self.node.tear_down() else { return };
         self.workers.start_task(close_task, OperationKind::Close);
         if let Some(drop_job) = drop_job {
             self.workers.start_job(drop_job);
@@ -206,16 +206,16 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
 
     fn handle_inbound(&mut self, inbound: Inbound) -> Result<(), DriverError> {
         match inbound {
-            Inbound::Input(input) => self.handle(input),
+            Inbound::Input(input) => self.handle_input(input),
             Inbound::Request { from, request, reply_to } => {
                 let now = self.clock.now();
-                let id = self.callers.register(now, from, &request, reply_to);
-                self.handle_at(now, Input::Request { id, from, request }.into())
+                let id = self.callers.register_request(now, from, &request, reply_to);
+                self.handle_input_at(now, Input::Request { id, from, request }.into())
             }
             Inbound::Shutdown => {
                 tracing::info!("the node is shutting down");
                 self.is_shutting_down = true;
-                self.handle(Input::Leave)
+                self.handle_input(Input::Leave)
             }
         }
     }
@@ -225,16 +225,16 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
         let now = self.clock.now();
         // A `NodeInput` is opaque, but `observed` shows the `Input` inside.
         if let Some(Input::Written(_)) = result.observed() {
-            self.callers.on_written(now);
+            self.callers.on_write_completed(now);
         }
-        self.handle_at(now, result)
+        self.handle_input_at(now, result)
     }
 
-    fn handle(&mut self, input: Input) -> Result<(), DriverError> {
-        self.handle_at(self.clock.now(), input.into())
+    fn handle_input(&mut self, input: Input) -> Result<(), DriverError> {
+        self.handle_input_at(self.clock.now(), input.into())
     }
 
-    fn handle_at(&mut self, now: Instant, input: NodeInput) -> Result<(), DriverError> {
+    fn handle_input_at(&mut self, now: Instant, input: NodeInput) -> Result<(), DriverError> {
         self.cached_now = now;
         catch_panic(|| self.node.handle(now, input, &mut self.idle_detector))
     }
@@ -274,7 +274,8 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
                 Some(NodeOutput::Policy(policy)) => self.transport.set_policy(&policy),
                 Some(NodeOutput::Lineage(lineage)) => self.transport.set_lineage(lineage),
                 Some(NodeOutput::Reply { id, reply }) => {
-                    self.callers.reply(self.cached_now, id, reply.into(), &*self.node, || self.clock.wall());
+                    self.callers
+                        .deliver_reply(self.cached_now, id, reply.into(), &*self.node, || self.clock.wall());
                 }
                 Some(NodeOutput::Store(task)) => {
                     // The task is opaque, but the detector has seen whether the node has just issued a write.
@@ -285,7 +286,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
                     self.workers.start_task(task, kind);
                 }
                 Some(NodeOutput::Job(job)) => self.workers.start_job(job),
-                Some(NodeOutput::ReadWallClock) => self.handle(Input::WallClock(self.clock.wall()))?,
+                Some(NodeOutput::ReadWallClock) => self.handle_input(Input::WallClock(self.clock.wall()))?,
                 Some(NodeOutput::Event(event)) => {
                     self.callers.on_event(self.cached_now, self.node.config().id, &event);
                     self.node.log_event(&event, &self.audit);
@@ -294,10 +295,10 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
                 Some(NodeOutput::Settled) => {
                     let now = self.clock.now();
                     self.callers.on_settled(now, &mut *self.node);
-                    self.node.observe_settled(now);
+                    self.node.observe_outputs_drained(now);
                     // Report one unreachable peer at a time. The node settles again after this input.
                     if let Some(peer) = unreachable_peers.pop_first() {
-                        self.handle(Input::Unreachable(peer))?;
+                        self.handle_input(Input::Unreachable(peer))?;
                     }
                 }
                 Some(NodeOutput::Stop(result)) => {

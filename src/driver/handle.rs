@@ -56,7 +56,7 @@ pub struct Handle {
     audit: Arc<AuditLog>,
     /// When the certificates of the connected callers expire.
     #[cfg(feature = "quic-base")]
-    pub(crate) expiries: super::expiries::Expiries,
+    pub(crate) certificate_expiries: super::expiries::Expiries,
 }
 
 /// Creates the queue to a node's task.
@@ -74,7 +74,7 @@ pub fn inbox() -> (Handle, mpsc::Receiver<Inbound>) {
         announced_lineage: Arc::default(),
         audit: Arc::default(),
         #[cfg(feature = "quic-base")]
-        expiries: super::expiries::Expiries::default(),
+        certificate_expiries: super::expiries::Expiries::default(),
     };
     (handle, queue_receiver)
 }
@@ -99,7 +99,7 @@ impl Handle {
     ///
     /// `lineage` is `None` if the peer has not named one.
     #[cfg(feature = "quic-base")]
-    pub(crate) async fn message(
+    pub(crate) async fn deliver_message(
         &self,
         local_id: crate::base::id::NodeId,
         lineage: Option<crate::node::Lineage>,
@@ -133,15 +133,15 @@ impl Handle {
         request: Request,
         reply_to: ReplyTo,
     ) {
-        let source = self.source(sender, address);
+        let source = self.audit_source(sender, address);
         let unsent_request = self.enqueue_audited(&source, request, reply_to).await;
         // If the node has stopped, this drops `reply_to` without calling it.
         drop(unsent_request);
     }
 
     /// Returns the origin under which the audit log records the requests of this sender.
-    pub(crate) fn source(&self, sender: Sender, address: Option<SocketAddr>) -> Arc<RequestSource> {
-        Arc::new(RequestSource { audit: Arc::clone(&self.audit), sender, address })
+    pub(crate) fn audit_source(&self, sender: Sender, address: Option<SocketAddr>) -> Arc<RequestSource> {
+        Arc::new(RequestSource { audit_log: Arc::clone(&self.audit), sender, address })
     }
 
     /// Like [`submit_as`](Handle::submit_as), but rejects a write if the node has stopped, so that its outcome is known.
@@ -172,7 +172,7 @@ impl Handle {
             self.enqueue(&Sender::from(Caller::Operator), lookup_request, store_names).await;
         }
         let audit_and_reply: ReplyTo = Box::new(move |reply| {
-            audited_request.end(&reply);
+            audited_request.log_reply(&reply);
             reply_to(reply);
         });
         self.enqueue(&source.sender, request, audit_and_reply).await

@@ -55,7 +55,11 @@ struct PerOperation<T> {
 
 impl Latencies {
     pub(super) fn new(now: Instant) -> Latencies {
-        Latencies { current: Period::new(now), previous: Period::new(now), histograms: register_histograms() }
+        Latencies {
+            current: Period::new_boxed(now),
+            previous: Period::new_boxed(now),
+            histograms: register_histograms(),
+        }
     }
 
     /// Begins a new period if one is due.
@@ -64,9 +68,9 @@ impl Latencies {
         if elapsed < PERIOD_DURATION {
             return;
         }
-        let ended_period = core::mem::replace(&mut self.current, Period::new(now));
+        let ended_period = core::mem::replace(&mut self.current, Period::new_boxed(now));
         // After two periods or more, the measurements are too old to keep.
-        self.previous = if elapsed < 2 * PERIOD_DURATION { ended_period } else { Period::new(now) };
+        self.previous = if elapsed < 2 * PERIOD_DURATION { ended_period } else { Period::new_boxed(now) };
         // Register them again, because the application may have installed its metrics recorder after it started the node.
         self.histograms = register_histograms();
     }
@@ -114,7 +118,7 @@ impl Latencies {
 }
 
 impl Period {
-    fn new(started_at: Instant) -> Box<Period> {
+    fn new_boxed(started_at: Instant) -> Box<Period> {
         let empty_buckets = [0; BUCKET_COUNT];
         let bucket_counts = PerOperation {
             commit: empty_buckets,

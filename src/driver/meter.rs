@@ -391,7 +391,7 @@ fn export_replicas(replicas: &Replicas, metadata: &Metadata) {
         let replication_factor = metadata.topic(id.topic).map_or(0, |topic| topic.spec.replicas);
         let in_sync_count = view.partition.in_sync.len();
         leading_count += 1;
-        if racks.is_under_replicated(&view.partition, replication_factor) {
+        if racks.lacks_redundancy(&view.partition, replication_factor) {
             under_replicated_count += 1;
         }
         if in_sync_count < view.min_in_sync {

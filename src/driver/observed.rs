@@ -28,10 +28,10 @@ pub(crate) trait ObservedNode {
     #[cfg(feature = "quic-base")]
     fn detach_maintenance(&mut self) -> crate::node::StoreMaintenance;
     /// Consumes the node and returns the work that is left, or `None` on a second call. Only `observe_stop` may follow.
-    fn finish(&mut self) -> Option<Teardown>;
+    fn tear_down(&mut self) -> Option<Teardown>;
     fn log_event(&self, event: &Event, audit: &AuditLog);
     /// Notifies the observer that the node's outputs are drained.
-    fn observe_settled(&mut self, now: Instant);
+    fn observe_outputs_drained(&mut self, now: Instant);
     fn observe_panic(&mut self, now: Instant, message: &str);
     fn observe_stop(&mut self);
 }
@@ -44,12 +44,12 @@ pub(crate) struct Teardown {
     pub(crate) drop_job: Option<NodeJob>,
 }
 
-/// Panic message for a use of the node after [`ObservedNode::finish`].
+/// Panic message for a use of the node after [`ObservedNode::tear_down`].
 const EXPECT_RUNNING: &str = "the node has not ended";
 
 /// A node with the state machine `S` and the observer `O`.
 pub(crate) struct Observed<S, O> {
-    /// `None` after [`ObservedNode::finish`].
+    /// `None` after [`ObservedNode::tear_down`].
     node: Option<NodeMachine<S>>,
     observer: O,
 }
@@ -123,7 +123,7 @@ impl<S: StateMachine, O: Observer<S>> ObservedNode for Observed<S, O> {
         self.node_mut().detach_maintenance()
     }
 
-    fn finish(&mut self) -> Option<Teardown> {
+    fn tear_down(&mut self) -> Option<Teardown> {
         let (close_task, drop_job) = self.node.take()?.finish_in_background();
         Some(Teardown { close_task, drop_job })
     }
@@ -133,7 +133,7 @@ impl<S: StateMachine, O: Observer<S>> ObservedNode for Observed<S, O> {
         log::event(event, soft_state, self.node().metadata(), audit);
     }
 
-    fn observe_settled(&mut self, now: Instant) {
+    fn observe_outputs_drained(&mut self, now: Instant) {
         let (node, observer) = self.node_and_observer();
         observer.settled(now, node);
     }

@@ -88,13 +88,13 @@ struct PendingRecording {
 /// A cloneable handle that requests flight recordings from a [`Recorder`].
 #[derive(Clone)]
 pub struct Trigger {
-    requests: Arc<RecordingRequests>,
-    handle: Handle,
+    shared: Arc<Shared>,
+    node_handle: Handle,
 }
 
 /// The state that a recorder shares with its triggers and with the thread that writes a recording.
 #[derive(Default)]
-struct RecordingRequests {
+struct Shared {
     /// Whether `waiters` may be non-empty. It saves the recorder from locking the list after every step of the node.
     has_waiters: AtomicBool,
     waiters: Mutex<Vec<RecordingSender>>,
@@ -104,7 +104,7 @@ struct RecordingRequests {
     is_closed: AtomicBool,
 }
 
-impl RecordingRequests {
+impl Shared {
     fn lock_waiters(&self) -> MutexGuard<'_, Vec<RecordingSender>> {
         lock(&self.waiters)
     }
@@ -118,14 +118,14 @@ impl Trigger {
     /// [`RecorderError`] if it cannot be written, or the node has stopped.
     pub async fn write(&self) -> Result<Written, RecorderError> {
         let (sender, receiver) = oneshot::channel();
-        self.requests.lock_waiters().push(sender);
-        self.requests.has_waiters.store(true, Ordering::Release);
-        if self.requests.is_closed.load(Ordering::Acquire) {
+        self.shared.lock_waiters().push(sender);
+        self.shared.has_waiters.store(true, Ordering::Release);
+        if self.shared.is_closed.load(Ordering::Acquire) {
             // No recorder is left to answer. Dropping the senders fails their requests, including this one.
-            self.requests.lock_waiters().clear();
+            self.shared.lock_waiters().clear();
         }
         // Any request wakes the driver: an idle one would not check for requested recordings.
-        let _ = self.handle.request(Caller::Operator, Request::Status).await;
+        let _ = self.node_handle.request(Caller::Operator, Request::Status).await;
         receiver.await.unwrap_or(Err(RecorderError::Nothing))
     }
 }
@@ -134,7 +134,7 @@ impl Trigger {
 pub struct Recorder {
     ring: Ring,
     settings: Settings,
-    requests: Arc<RecordingRequests>,
+    shared: Arc<Shared>,
     /// Description of an alarm for which a recording is yet to be written.
     pending_alarm: Option<String>,
     /// Time of the last alarm that has caused a recording.
@@ -148,13 +148,10 @@ impl Recorder {
     /// key.
     #[must_use]
     pub fn new(settings: Settings, handle: Handle, hash_key: Key) -> (Recorder, Trigger) {
-        let shared = Arc::<RecordingRequests>::default();
-        let trigger = Trigger { requests: Arc::clone(&shared), handle };
+        let shared = Arc::<Shared>::default();
+        let trigger = Trigger { shared: Arc::clone(&shared), node_handle: handle };
         let ring = Ring::new(settings.bytes, settings.payloads, hash_key);
-        (
-            Recorder { ring, settings, requests: shared, pending_alarm: None, last_recorded_alarm_at: None },
-            trigger,
-        )
+        (Recorder { ring, settings, shared, pending_alarm: None, last_recorded_alarm_at: None }, trigger)
     }
 
     fn on_alarm(&mut self, now: Instant, description: String) {
@@ -169,24 +166,24 @@ impl Recorder {
 
     /// Takes the next recording to write. Returns `None` if none is due, or if another one is being written.
     fn take_pending_recording(&mut self) -> Option<PendingRecording> {
-        if self.requests.is_writing.load(Ordering::Acquire) {
+        if self.shared.is_writing.load(Ordering::Acquire) {
             return None;
         }
         if let Some(description) = self.pending_alarm.take() {
             return Some(PendingRecording { reason: Reason::Alarm(description), waiters: Vec::new() });
         }
-        let had_waiters = self.requests.has_waiters.swap(false, Ordering::Acquire);
+        let had_waiters = self.shared.has_waiters.swap(false, Ordering::Acquire);
         if !had_waiters {
             return None;
         }
-        let waiters = core::mem::take(&mut *self.requests.lock_waiters());
+        let waiters = core::mem::take(&mut *self.shared.lock_waiters());
         Some(PendingRecording { reason: Reason::Asked, waiters })
     }
 
     /// Writes the recorded steps to a file on a separate thread.
     fn write_in_background(&mut self, reason: Reason, waiters: Vec<RecordingSender>) {
         let settings = self.settings.clone();
-        let shared = Arc::clone(&self.requests);
+        let shared = Arc::clone(&self.shared);
         shared.is_writing.store(true, Ordering::Release);
         let tape = self.ring.take(reason);
         let write_and_reply = move || {
@@ -201,7 +198,7 @@ impl Recorder {
         };
         if std::thread::Builder::new().name("flight".to_owned()).spawn(write_and_reply).is_err() {
             // The closure is dropped with its senders, so the waiting requests fail.
-            self.requests.is_writing.store(false, Ordering::Release);
+            self.shared.is_writing.store(false, Ordering::Release);
         }
     }
 
@@ -224,8 +221,8 @@ impl Recorder {
 /// Fails all waiting requests.
 impl Drop for Recorder {
     fn drop(&mut self) {
-        self.requests.is_closed.store(true, Ordering::Release);
-        self.requests.lock_waiters().clear();
+        self.shared.is_closed.store(true, Ordering::Release);
+        self.shared.lock_waiters().clear();
     }
 }
 
@@ -458,7 +455,7 @@ mod tests {
         for (seconds, is_writing, is_due) in
             [(0, true, false), (1, false, true), (599, false, false), (600, false, true)]
         {
-            recorder.requests.is_writing.store(is_writing, Ordering::Release);
+            recorder.shared.is_writing.store(is_writing, Ordering::Release);
             Observer::<Panics>::output(&mut recorder, Instant::ORIGIN + Duration::from_secs(seconds), &alarm);
             assert_eq!(recorder.take_pending_recording().is_some(), is_due, "after {seconds} s");
         }

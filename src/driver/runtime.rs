@@ -46,9 +46,9 @@ const EVENT_INTERVAL: u32 = 16;
 const STACK_BYTES: usize = 8 * 1024 * 1024;
 
 /// Work that blocks, and that does not panic. It runs outside of the runtime.
-pub(super) type BlockingWork = Box<dyn FnOnce() -> DeliverResult>;
+pub(super) type BlockingWork = Box<dyn FnOnce() -> DeliveryCallback>;
 /// Delivers the result of a [`BlockingWork`]. It runs inside of the runtime, where waking a task needs no system call.
-pub(super) type DeliverResult = Box<dyn FnOnce()>;
+pub(super) type DeliveryCallback = Box<dyn FnOnce()>;
 
 thread_local! {
     /// Lets [`try_defer`] wake the loop of the primary thread. `None` on other threads, and while deferred work is pending.
@@ -148,7 +148,7 @@ fn run_to_completion(future: Pin<Box<dyn Future<Output = ()> + Send>>) -> io::Re
 struct ThreadCoordinator {
     state: Mutex<State>,
     /// Wakes the standby thread while it waits outside of the runtime.
-    standby_wakeup: Condvar,
+    standby_condvar: Condvar,
 }
 
 #[derive(Default)]
@@ -169,7 +169,7 @@ struct State {
 
 impl ThreadCoordinator {
     fn run_primary(&self, runtime: &Runtime) {
-        let mut deliver_result: Option<DeliverResult> = None;
+        let mut deliver_result: Option<DeliveryCallback> = None;
         loop {
             // Runs the tasks until there is deferred work. The result is `None` when the future has completed.
             let work = runtime.block_on(poll_fn(|context| {
@@ -191,7 +191,7 @@ impl ThreadCoordinator {
                 state.last_blocked_at = Some(Instant::now());
                 if is_standby_asleep {
                     drop(state);
-                    self.standby_wakeup.notify_one();
+                    self.standby_condvar.notify_one();
                 }
                 Poll::Ready(Some(work))
             }));
@@ -226,13 +226,13 @@ impl ThreadCoordinator {
             if let Some(elapsed) = time_since_block
                 && elapsed <= TAKEOVER_DELAY
             {
-                (state, _) = unpoisoned(self.standby_wakeup.wait_timeout(state, TAKEOVER_DELAY - elapsed));
+                (state, _) = unpoisoned(self.standby_condvar.wait_timeout(state, TAKEOVER_DELAY - elapsed));
             } else if state.is_primary_blocked {
                 return true;
             } else {
                 // The primary thread has not blocked recently, so the standby thread sleeps until it does.
                 state.last_blocked_at = None;
-                state = unpoisoned(self.standby_wakeup.wait(state));
+                state = unpoisoned(self.standby_condvar.wait(state));
             }
         }
         false
@@ -248,7 +248,7 @@ impl ThreadCoordinator {
         if let Some(waker) = state.primary_waker.take() {
             waker.wake();
         }
-        self.standby_wakeup.notify_one();
+        self.standby_condvar.notify_one();
     }
 }
 

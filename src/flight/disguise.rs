@@ -116,13 +116,13 @@ impl HashRedactor {
 
 impl Disguise for HashRedactor {
     fn plain(&self, bytes: &[u8]) -> Cover {
-        Cover::Long(redaction::payload(bytes, |data| self.repeated_hash(data)))
+        Cover::Long(redaction::redact_payload(bytes, |data| self.repeated_hash(data)))
     }
 
     fn entry(&self, bytes: &[u8]) -> Cover {
         // An entry carries either an extension message, or a command that `reseal` replaces inside its envelope.
-        let redacted =
-            redaction::entry(bytes).or_else(|| session::reseal(bytes, |command| self.repeated_hash(command)));
+        let redacted = redaction::redact_extension_entry(bytes)
+            .or_else(|| session::reseal(bytes, |command| self.repeated_hash(command)));
         Cover::Long(redacted.unwrap_or_else(|| self.redact_malformed_entry(bytes)))
     }
 
@@ -154,9 +154,9 @@ impl Disguise for HashRedactor {
 /// A payload that was replaced by [`HashRedactor`] begins with its hash, so it has the same digest as the original.
 pub(super) enum DigestRedactor {
     /// Only the length.
-    Lengths,
+    LengthOnly,
     /// The length and the hash, for original payloads.
-    Hashed(Key),
+    HashWithKey(Key),
     /// The length and the hash, for payloads that are hashed already.
     AlreadyHashed,
 }
@@ -175,12 +175,12 @@ impl TruncatedHash {
 }
 
 impl DigestRedactor {
-    /// Returns the hash of a payload. It is empty for [`DigestRedactor::Lengths`].
+    /// Returns the hash of a payload. It is empty for [`DigestRedactor::LengthOnly`].
     fn hash(&self, payload: &[u8]) -> TruncatedHash {
         let length = payload.len().min(HASH_BYTES);
         match self {
-            DigestRedactor::Lengths => TruncatedHash::default(),
-            DigestRedactor::Hashed(key) => TruncatedHash { buffer: key.hash(payload), length },
+            DigestRedactor::LengthOnly => TruncatedHash::default(),
+            DigestRedactor::HashWithKey(key) => TruncatedHash { buffer: key.hash(payload), length },
             DigestRedactor::AlreadyHashed => {
                 let mut buffer = [0; HASH_BYTES];
                 buffer[..length].copy_from_slice(&payload[..length]);
@@ -214,13 +214,13 @@ impl Disguise for DigestRedactor {
     fn plain(&self, bytes: &[u8]) -> Cover {
         // `HashRedactor` keeps the header of an envelope, so a replay finds that header where it expects a hash. The
         // recorder must put the same bytes into the digest.
-        let keeps_header = matches!(self, DigestRedactor::Hashed(_)) && redaction::keeps_head(bytes);
+        let keeps_header = matches!(self, DigestRedactor::HashWithKey(_)) && redaction::keeps_header(bytes);
         let redactor = if keeps_header { &DigestRedactor::AlreadyHashed } else { self };
         redactor.length_and_hash(bytes, bytes)
     }
 
     fn entry(&self, bytes: &[u8]) -> Cover {
-        if !matches!(self, DigestRedactor::Lengths)
+        if !matches!(self, DigestRedactor::LengthOnly)
             && let Some((_session_ticket, command)) = session::command_in(bytes)
         {
             self.length_and_hash(bytes, command)
@@ -230,7 +230,7 @@ impl Disguise for DigestRedactor {
     }
 
     fn records(&self, bytes: &[u8]) -> Cover {
-        if matches!(self, DigestRedactor::Lengths) || bytes.len() > HASHED_RECORDS_BYTES_MAX {
+        if matches!(self, DigestRedactor::LengthOnly) || bytes.len() > HASHED_RECORDS_BYTES_MAX {
             return self.length_only(bytes);
         }
         let mut replacement = BytesMut::from(&encoded_length(bytes)[..]);
@@ -265,12 +265,12 @@ mod tests {
     /// has another digest.
     fn is_kept(what: &str, bytes: &[u8], other: &[u8], write: fn(&dyn Disguise, &[u8]) -> Cover) {
         let hashes = HashRedactor::new(KEY);
-        let digests = DigestRedactor::Hashed(KEY);
+        let digests = DigestRedactor::HashWithKey(KEY);
         let masked = DigestRedactor::AlreadyHashed;
         let disguise = write(&hashes, bytes);
         assert_eq!(disguise.as_ref().len(), bytes.len(), "{what}");
         assert_eq!(write(&digests, bytes), write(&masked, disguise.as_ref()), "{what}");
-        let lengths = DigestRedactor::Lengths;
+        let lengths = DigestRedactor::LengthOnly;
         assert_eq!(write(&lengths, bytes), write(&lengths, disguise.as_ref()), "{what}");
         assert_ne!(write(&digests, bytes), write(&digests, other), "{what}");
     }

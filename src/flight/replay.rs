@@ -153,12 +153,12 @@ impl Digester {
     /// Creates a digester. It hashes the payloads of replies with `hash_key`. Pass `None` if they are already hashed.
     pub(super) fn new(hash_key: Option<Key>) -> Digester {
         let reply_redactor = match hash_key {
-            Some(hash_key) => DigestRedactor::Hashed(hash_key),
+            Some(hash_key) => DigestRedactor::HashWithKey(hash_key),
             None => DigestRedactor::AlreadyHashed,
         };
         Digester {
             reply_redactor: Arc::new(reply_redactor),
-            length_redactor: Arc::new(DigestRedactor::Lengths),
+            length_redactor: Arc::new(DigestRedactor::LengthOnly),
             buffer: Vec::new(),
         }
     }

@@ -29,22 +29,22 @@ impl StandIn {
     /// Returns the number of calls for which the recording had no return value.
     #[must_use]
     pub fn missed(&self) -> u64 {
-        self.0.missed()
+        self.0.missed_call_count()
     }
 }
 
 impl StateMachine for StandIn {
     fn apply(&mut self, _index: LogIndex, _command: &[u8]) -> Bytes {
-        self.0.answer()
+        self.0.take_answer()
     }
 
     /// Returns whether the recorded command made the state larger.
     fn grows(&self, _command: &[u8]) -> bool {
-        self.0.grows()
+        self.0.take_grows()
     }
 
     fn query(&self, _query: &[u8]) -> Bytes {
-        self.0.answer()
+        self.0.take_answer()
     }
 
     /// Returns an empty job if the recorded query ran in the background, on a frozen copy of the state. The replay receives
@@ -54,7 +54,7 @@ impl StateMachine for StandIn {
     }
 
     fn next_deadline(&self) -> Option<Duration> {
-        self.0.deadline()
+        self.0.take_deadline()
     }
 
     /// Returns an empty key prefix if the recorded query waited for a change. The real prefix is not needed, because the
@@ -65,7 +65,7 @@ impl StateMachine for StandIn {
 
     /// Returns the initial state of the recorded state machine.
     fn snapshot(&self) -> Bytes {
-        self.0.initial_state()
+        self.0.take_initial_state()
     }
 
     /// Returns a job that builds an empty snapshot, because the replay receives the recorded snapshot as an input.
@@ -75,7 +75,7 @@ impl StateMachine for StandIn {
 
     /// Returns the result of the recorded restore.
     fn restore(&mut self, _snapshot: &[u8]) -> Result<(), RestoreError> {
-        self.0.restored()
+        self.0.take_restore_result()
     }
 
     /// Returns the source of the recorded results that no other method of this trait returns.
@@ -85,7 +85,7 @@ impl StateMachine for StandIn {
 
     /// Returns the state hashes of the recorded divergence check.
     fn recorded_hashes(&self) -> Option<Hashes> {
-        Some(self.0.hashes())
+        Some(self.0.take_hashes())
     }
 }
 

@@ -378,7 +378,7 @@ impl Formation {
     }
 
     /// Returns whether a pause would restart the wait. A node with peers relies on their answers, and not on silence.
-    pub(crate) fn watches_for_pauses(&self) -> bool {
+    pub(crate) fn would_pause_restart_wait(&self) -> bool {
         self.is_listening() && self.peers.is_empty() && self.pauses_left > 0
     }
 
@@ -387,7 +387,7 @@ impl Formation {
     /// DNS caches expire during a pause, too, so the wait for them does not restart.
     pub(crate) fn on_timer_lateness(&mut self, now: Instant, lateness: Duration) {
         let new_deadline = now + self.listening_time;
-        if self.watches_for_pauses()
+        if self.would_pause_restart_wait()
             && lateness > TIMER_LATENESS_MAX
             && new_deadline > self.listening_deadline
         {
@@ -516,7 +516,7 @@ impl Formation {
                 if !self.may_pledge {
                     return Ok(None);
                 }
-                let all_voters_agree = self.all_list_same_voters(&configured_voters)?;
+                let all_voters_agree = self.do_all_voters_agree(&configured_voters)?;
                 if self.now < self.listening_deadline {
                     return match self.addressed_by {
                         Some(peer) => Err(Refusal::KnownAsMember { peer }),
@@ -590,7 +590,7 @@ impl Formation {
     }
 
     /// Returns whether all other voters list `our_voters`, or have pledged to them. Fails if a peer reports different voters.
-    fn all_list_same_voters(&self, our_voters: &VoterSet) -> Result<bool, Refusal> {
+    fn do_all_voters_agree(&self, our_voters: &VoterSet) -> Result<bool, Refusal> {
         let mut agreeing_voters = BTreeSet::from([self.id]);
         for (peer, report) in &self.reports {
             let their_voters = match &report.state {
@@ -695,7 +695,7 @@ impl Formation {
             self.send_greeting(address);
         }
         self.next_greeting_at = self.now + with_jitter(self.greeting_interval, &mut self.jitter_rng);
-        self.greeting_interval = GREETING_BACKOFF.after(self.greeting_interval);
+        self.greeting_interval = GREETING_BACKOFF.delay_after(self.greeting_interval);
     }
 
     /// Makes the next greeting due at once, and restarts the backoff.

@@ -6,10 +6,10 @@ use super::api::config::Config;
 use super::api::start_error::StartError;
 use super::api::start_options::StartOptions;
 use super::context::Context;
-use super::executor::host::Host;
+use super::executor::host::StateMachineHost;
 use super::executor::slot::TypedSlot;
 use super::parts::node_core::{Core, CoreWith};
-use super::parts::state::State;
+use super::parts::state::NodeParts;
 use super::recovery::Durable;
 use super::route;
 use crate::application::state_machine::StateMachine;
@@ -49,17 +49,9 @@ pub struct Node<S> {
 }
 
 impl<S> Node<S> {
-    pub(super) fn from_context_and_state(cx: Context, parts: State, state_machine: S) -> Node<S> {
-        let state_machine_host = Host::new(TypedSlot::new(state_machine));
-        Node {
-            core: CoreWith {
-                cx,
-                state: parts,
-                halted: None,
-                first_election_timeout: None,
-                host: state_machine_host,
-            },
-        }
+    pub(super) fn from_parts(cx: Context, parts: NodeParts, state_machine: S) -> Node<S> {
+        let state_machine_host = StateMachineHost::new(TypedSlot::new(state_machine));
+        Node { core: CoreWith { cx, parts, halted: None, first_election_timeout: None, state_machine_host } }
     }
 }
 
@@ -100,7 +92,7 @@ impl<S: StateMachine> Node<S> {
     ) -> Result<Node<S>, StartError> {
         let (cx, parts) =
             route::start::build_parts(options.founding, config, seed, &durable, &state_machine, now)?;
-        let mut node = Node::from_context_and_state(cx, parts, state_machine);
+        let mut node = Node::from_parts(cx, parts, state_machine);
         node.core_mut().recover(durable)?;
         node.core_mut().apply_options(options);
         Ok(node)

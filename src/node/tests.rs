@@ -522,8 +522,8 @@ fn an_append_in_flight_below_a_snapshot_is_not_applied_after_it() {
 #[test]
 fn snapshot_is_not_sent_to_a_node_that_it_does_not_list() {
     let mut node = leader();
-    assert!(!node.core.state.transfers.try_send_snapshot(&mut node.core.cx, id(3)));
-    assert_eq!(node.core.state.transfers.outgoing_snapshot_indexes().count(), 0);
+    assert!(!node.core.parts.transfers.try_send_snapshot(&mut node.core.cx, id(3)));
+    assert_eq!(node.core.parts.transfers.outgoing_snapshot_indexes().count(), 0);
 }
 
 #[test]
@@ -531,9 +531,9 @@ fn proposal_whose_entry_is_replaced_has_an_unknown_outcome() {
     let mut node = leader();
     let at = |term| raft::Position { index: LogIndex::new(9), term: Term::new(term) };
     for number in [2, 3] {
-        node.core.state.proposals.on_appended(&mut node.core.cx, at(number), vec![RequestId::new(number)]);
+        node.core.parts.proposals.on_appended(&mut node.core.cx, at(number), vec![RequestId::new(number)]);
     }
-    node.core.state.proposals.answer_applied_entry(&mut node.core.cx, at(4), Some(session::Applied::Expired));
+    node.core.parts.proposals.answer_applied_entry(&mut node.core.cx, at(4), Some(session::Applied::Expired));
     assert_eq!(replies(settle(&mut node)), [(2, Reply::Unknown), (3, Reply::Unknown)]);
 }
 

@@ -13,7 +13,7 @@ use core::cmp::Reverse;
 
 use super::hash;
 use super::metadata::{Metadata, NodeState, PARTITIONS_MAX};
-use super::planner::{Placement, Plan, PlanError, PlanNode, PlanNodeState, place, plan};
+use super::planner::{Placement, Plan, PlanError, PlanNode, PlanNodeState, place_new_partitions, plan};
 use super::spread::Racks;
 use crate::base::id::{NodeId, PartitionId, TopicId};
 use crate::base::primitives::to_u64;
@@ -148,7 +148,7 @@ pub fn assign(
     };
     let new_placements: Vec<Placement> =
         (first_number..first_number.saturating_add(new_count)).map(placement_of).collect();
-    let changes = place(&recipients, &new_placements, &leadership_counts)?;
+    let changes = place_new_partitions(&recipients, &new_placements, &leadership_counts)?;
     Ok(changes.into_iter().map(|change| change.to).collect())
 }
 

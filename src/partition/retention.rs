@@ -133,7 +133,7 @@ struct Chunk {
     /// Evidence of a wrong clock: the lowest timestamp earlier in the log that exceeds this chunk's by more than
     /// [`CLOCK_SKEW_SECONDS_MAX`]. It is [`NO_CONTRADICTION`] if there is none.
     contradicted_by: WallSeconds,
-    /// Time at which this process received its last batch, or `None` until [`Chunks::mark_received`] is called.
+    /// Time at which this process received its last batch, or `None` until [`Chunks::set_missing_receive_times`] is called.
     #[serde(rename = "known")]
     received_at: Option<Instant>,
 }
@@ -148,7 +148,7 @@ impl Chunks {
         timestamp: WallSeconds,
     ) {
         let written_at = timestamp;
-        self.add(first_offset, end_offset, batch_bytes, timestamp, written_at);
+        self.push_written_at(first_offset, end_offset, batch_bytes, timestamp, written_at);
     }
 
     /// Appends an uncommitted batch of `batch_bytes` bytes. Its age is unknown, regardless of `timestamp`.
@@ -160,11 +160,11 @@ impl Chunks {
         timestamp: WallSeconds,
     ) {
         let written_at = WallSeconds::UNKNOWN;
-        self.add(first_offset, end_offset, batch_bytes, timestamp, written_at);
+        self.push_written_at(first_offset, end_offset, batch_bytes, timestamp, written_at);
     }
 
     /// Appends a batch with `timestamp` in its header. Its age counts from `written_at`, which may be unknown.
-    fn add(
+    fn push_written_at(
         &mut self,
         first_offset: Offset,
         end_offset: Offset,
@@ -291,7 +291,7 @@ impl Chunks {
     /// Records `now` as the time at which this process received the new chunks.
     ///
     /// They must have been written before `now`, whatever the clock of their leader showed.
-    pub(crate) fn mark_received(&mut self, now: Instant) {
+    pub(crate) fn set_missing_receive_times(&mut self, now: Instant) {
         for chunk in self.chunks.iter_mut().rev().take_while(|chunk| chunk.received_at.is_none()) {
             chunk.received_at = Some(now);
         }
@@ -300,7 +300,7 @@ impl Chunks {
     /// Records `now` as the time at which this process received all chunks that have no such time yet.
     #[deprecated(note = "`Replicas` does this automatically")]
     pub fn are_known(&mut self, now: Instant, _wall: Option<WallSeconds>) {
-        self.mark_received(now);
+        self.set_missing_receive_times(now);
     }
 
     /// Does nothing. A batch expires once this process has held it for the retention time, whatever its timestamp.
@@ -513,7 +513,7 @@ mod tests {
             let first = Offset::new(u64::from(batch) * 10);
             chunks.push(first, first.plus(10), 100, WallSeconds(1000 + batch));
         }
-        chunks.mark_received(Instant::ORIGIN);
+        chunks.set_missing_receive_times(Instant::ORIGIN);
         chunks
     }
 
@@ -559,7 +559,7 @@ mod tests {
         chunks.push(Offset::new(100), Offset::new(110), 100, WallSeconds(1010));
         let later = Keep { now: Instant::from_nanos(1500), ..nothing };
         assert_eq!(chunks.begin(&later), Some(Offset::new(100)), "it is not noted since when it is known");
-        chunks.mark_received(Instant::from_nanos(500));
+        chunks.set_missing_receive_times(Instant::from_nanos(500));
         assert_eq!(chunks.begin(&nothing), Some(Offset::new(100)));
         assert_eq!(chunks.begin(&later), Some(Offset::new(110)));
     }
@@ -580,7 +580,7 @@ mod tests {
         let keep = keep(Retention { bytes: None, seconds: Some(7 * 86_400) }, 2000 + 8 * 86_400);
         let mut chunks = Chunks::default();
         chunks.push(Offset::new(0), Offset::new(1), 10, WallSeconds(u32::MAX - 5));
-        chunks.mark_received(Instant::ORIGIN);
+        chunks.set_missing_receive_times(Instant::ORIGIN);
         assert_eq!(chunks.begin(&Keep { now: Instant::ORIGIN + day * 6, ..keep }), None);
         let after_a_week = Keep { now: Instant::ORIGIN + day * 8, ..keep };
         assert_eq!(chunks.begin(&after_a_week), Some(Offset::new(1)), "it was there a week ago");
@@ -592,7 +592,7 @@ mod tests {
         for (first, time) in (0..).map(Offset::new).zip(times) {
             chunks.push(first, first.next(), 10, WallSeconds(*time));
         }
-        chunks.mark_received(Instant::ORIGIN);
+        chunks.set_missing_receive_times(Instant::ORIGIN);
         chunks
     }
 
@@ -650,10 +650,10 @@ mod tests {
         let mut chunks = Chunks::default();
         assert_eq!(chunks.next_timestamp(None), WallSeconds::UNKNOWN);
         chunks.push(Offset::new(0), Offset::new(1), 10, WallSeconds::UNKNOWN);
-        chunks.mark_received(Instant::ORIGIN);
+        chunks.set_missing_receive_times(Instant::ORIGIN);
         assert_eq!(chunks.begin(&hour), None);
         chunks.push(Offset::new(1), Offset::new(2), 10, WallSeconds(1000));
-        chunks.mark_received(Instant::ORIGIN);
+        chunks.set_missing_receive_times(Instant::ORIGIN);
         assert_eq!(chunks.begin(&hour), Some(Offset::new(2)));
         assert_eq!(
             chunks.next_timestamp(Some(WallSeconds(990))),
@@ -670,7 +670,7 @@ mod tests {
         old.push(Offset::new(0), Offset::new(1), 10, WallSeconds(1000));
         new.push_uncommitted(Offset::new(0), Offset::new(1), 10, WallSeconds(1000));
         for chunks in [&mut old, &mut new] {
-            chunks.mark_received(Instant::ORIGIN);
+            chunks.set_missing_receive_times(Instant::ORIGIN);
         }
         assert_eq!((old.begin(&hour), new.begin(&hour)), (Some(Offset::new(1)), None));
     }
@@ -713,7 +713,7 @@ mod tests {
             let first = Offset::new(u64::from(10_000 + day - 1));
             chunks.push(first, first.plus(1), 1, WallSeconds(1000 + day * 86_400));
         }
-        chunks.mark_received(Instant::ORIGIN);
+        chunks.set_missing_receive_times(Instant::ORIGIN);
         let week = Retention { bytes: None, seconds: Some(7 * 86_400) };
         let start = begin(&chunks, week, 1000 + 700 * 86_400).expect("most is old");
         assert!((10_690..=10_693).contains(&start), "{start}");

@@ -35,7 +35,7 @@ impl<'a> Racks<'a> {
 
     /// Returns whether a partition has a replica outside of its ISR, has too few replicas, or could span more racks.
     #[cfg(feature = "driver-core")]
-    pub(crate) fn is_under_replicated(
+    pub(crate) fn lacks_redundancy(
         &self,
         partition: &super::metadata::Partition,
         replication_factor: u16,

@@ -127,7 +127,9 @@ pub use {
 pub use self::renamed::{HangUp, Held, Launch, Renewal, Running, Seams};
 
 pub(crate) use self::client::{DEFAULT_TIMEOUT, shutdown::WeakClient};
-pub(crate) use self::node::{clients::OperatorSource, control::NodeControl, settings::NodeSettings};
+pub(crate) use self::node::{
+    clients::OperatorCertificateSource, control::NodeControl, settings::NodeSettings,
+};
 
 // These items serve nodes and clients that are configured by a file.
 #[cfg(feature = "config-base")]
@@ -138,7 +140,8 @@ pub(crate) use self::{
     node::{boxed::EventCallback, embedded::Application, ignored},
     tls::authority::generate_key,
     tls::credentials::{
-        certificates_in_pem, read_pem, read_without_keys, unreadable_file_error, unwritable_file_error,
+        certificates_to_pem, read_pem, read_without_private_keys, unreadable_file_error,
+        unwritable_file_error,
     },
     tls::files::{Visibility, write_file},
 };

@@ -78,7 +78,7 @@ pub(crate) fn derive<'a>(
             .map(SocketAddr::ip)
             .collect(),
     };
-    host.choose().map(|ip| SocketAddr::new(ip, bind_address.port()))
+    host.choose_advertised_ip().map(|ip| SocketAddr::new(ip, bind_address.port()))
 }
 
 /// Returns whether every address of a name leads to the socket on the wildcard `bind_address`. This blocks for a DNS lookup.
@@ -121,11 +121,11 @@ struct HostAddresses {
 
 impl HostAddresses {
     /// Chooses the address to advertise. Prefers IPv4 if both address families have a candidate.
-    fn choose(&self) -> Result<IpAddr, NoOwnAddress> {
+    fn choose_advertised_ip(&self) -> Result<IpAddr, NoOwnAddress> {
         let usable_up_ips = self.usable_among(&self.up_ips);
         // The known address is the one that both this host and the list of members have.
         let own_member_ips = usable_up_ips.intersection(&self.member_ips).copied().collect();
-        let known_ip = sole_ip(&own_member_ips);
+        let known_ip = sole_ip_preferring_v4(&own_member_ips);
         if known_ip.is_none()
             && let Some(down_ip) = self.down_ips.intersection(&self.member_ips).next()
         {
@@ -143,7 +143,7 @@ impl HostAddresses {
                 None => self.choose_without_routes(&usable_up_ips),
             };
         };
-        let routed_ip = sole_ip(&common_sources);
+        let routed_ip = sole_ip_preferring_v4(&common_sources);
         let Some(known_ip) = known_ip else {
             return routed_ip.ok_or_else(|| {
                 NoOwnAddress::SeveralRoutes(usable_sources_by_peer.into_iter().flatten().collect())
@@ -182,7 +182,7 @@ impl HostAddresses {
             // also makes the choice ambiguous.
             candidates.extend(self.usable_among(&self.down_ips));
         }
-        match sole_ip(&candidates) {
+        match sole_ip_preferring_v4(&candidates) {
             Some(ip) if usable_up_ips.contains(&ip) => Ok(ip),
             Some(_) | None => Err(NoOwnAddress::SeveralInterfaces(candidates)),
         }
@@ -219,7 +219,7 @@ fn intersection_of(sets: &[BTreeSet<IpAddr>]) -> Option<BTreeSet<IpAddr>> {
 }
 
 /// Returns the only IPv4 address, or the only IPv6 address if there is no IPv4 one. Returns `None` if there are several.
-fn sole_ip(addresses: &BTreeSet<IpAddr>) -> Option<IpAddr> {
+fn sole_ip_preferring_v4(addresses: &BTreeSet<IpAddr>) -> Option<IpAddr> {
     // IPv4 sorts before IPv6.
     let first = addresses.first()?;
     let same_family_count = addresses.iter().filter(|ip| ip.is_ipv4() == first.is_ipv4()).count();
@@ -244,7 +244,7 @@ mod tests {
             down_ips: set(down),
             member_ips: set(members),
         };
-        host.choose().ok().map(|ip| ip.to_string())
+        host.choose_advertised_ip().ok().map(|ip| ip.to_string())
     }
 
     #[test]

@@ -60,7 +60,7 @@ impl<T: Clone> Signal<T> {
 
 impl Signal<bool> {
     /// Waits until the signal is *raised*, which means that its value is `true`.
-    pub(super) async fn raised(&self) {
+    pub(super) async fn wait_until_raised(&self) {
         self.wait_until(|is_raised| is_raised).await;
     }
 }
@@ -89,7 +89,7 @@ mod tests {
             let mut tasks = tokio::task::JoinSet::new();
             for number in 0..20 {
                 let signal = signal.clone();
-                tasks.spawn(async move { (signal.raised().await, number) });
+                tasks.spawn(async move { (signal.wait_until_raised().await, number) });
             }
             tokio::task::yield_now().await;
             drop(signal.set_on_drop(true));

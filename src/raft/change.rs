@@ -129,7 +129,7 @@ impl Raft {
     }
 
     /// Appends the change that leaves a joint membership, if this node is the leader and no other change is in progress.
-    pub(super) fn leave_joint_consensus(&mut self) {
+    pub(super) fn leave_joint_consensus_if_due(&mut self) {
         let is_leader = self.raw.raft.state == StateRole::Leader;
         if is_leader && self.membership().is_joint() && self.check_change(&Change::Leave).is_ok() {
             // raft-rs drops the proposal while leadership is being transferred. The next call tries again.
@@ -201,7 +201,7 @@ impl Raft {
     }
 
     /// Returns whether the log has an entry, not yet applied, that removes, suspends or demotes `voter`.
-    pub(crate) fn is_losing_vote(&self, voter: NodeId) -> bool {
+    pub(crate) fn has_pending_vote_loss(&self, voter: NodeId) -> bool {
         self.has_pending_change(|change| change.leavers().chain(change.demoted()).any(|node| node == voter))
     }
 

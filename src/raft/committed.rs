@@ -32,13 +32,13 @@ impl CommittedEntries {
     }
 
     /// Returns the index of the last entry.
-    pub(crate) fn last(&self) -> LogIndex {
+    pub(crate) fn last_index(&self) -> LogIndex {
         self.last_index
     }
 
     /// Takes the next entries, up to about `bytes_max` bytes. Returns `None` at the end.
     pub(crate) fn next_batch(&mut self, bytes_max: usize) -> Option<Vec<Entry>> {
-        let entries = self.log.read(self.next_index, self.last_index, BATCH_ENTRIES_MAX, bytes_max);
+        let entries = self.log.copy_entries(self.next_index, self.last_index, BATCH_ENTRIES_MAX, bytes_max);
         let last_entry = entries.last()?;
         self.next_index = last_entry.at.index.next();
         Some(entries)

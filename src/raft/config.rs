@@ -11,7 +11,7 @@ use crate::base::primitives::to_usize;
 /// Maximum size of the committed entries that are taken from raft-rs at a time, in bytes. A single entry may be larger.
 pub(super) const COMMITTED_BYTES_PER_READY: u64 = 16 * 1024;
 
-pub(super) fn configure(id: NodeId, timing: &Timing, flow: Flow, applied: LogIndex) -> raft::Config {
+pub(super) fn raft_rs_config(id: NodeId, timing: &Timing, flow: Flow, applied: LogIndex) -> raft::Config {
     let to_ticks = |time: Duration| to_usize(election::duration_to_ticks(time));
     let shortest_timeout = to_ticks(timing.election_timeout.start);
     raft::Config {

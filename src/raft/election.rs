@@ -93,7 +93,7 @@ impl ClockImage {
             transfer_started_at,
             heartbeat_round,
         };
-        clock.override_timeout(raw);
+        clock.override_election_timeout(raw);
         clock
     }
 }
@@ -208,7 +208,7 @@ impl ElectionClock {
     }
 
     /// Replaces the timeout that raft-rs may have drawn. Must follow every call into raft-rs.
-    pub(super) fn override_timeout(&mut self, raw: &mut RawNode<Log>) {
+    pub(super) fn override_election_timeout(&mut self, raw: &mut RawNode<Log>) {
         if raw.raft.leader_id != raft::INVALID_ID {
             // The election is over, so nothing waits for its syncs any longer.
             self.vote_sync = VoteSync::default();
@@ -278,7 +278,7 @@ impl ElectionClock {
     }
 
     /// Forgets the leader and restarts the election timeout, instead of campaigning.
-    pub(super) fn skip_campaign(&mut self, raw: &mut RawNode<Log>) {
+    pub(super) fn forget_leader_and_restart_timeout(&mut self, raw: &mut RawNode<Log>) {
         let term = raw.raft.term;
         raw.raft.become_follower(term, raft::INVALID_ID);
         self.draw_timeout(raw);
@@ -343,7 +343,7 @@ impl ElectionClock {
         if has_sent_heartbeats {
             self.heartbeat_round = HeartbeatRound::default();
         }
-        self.override_timeout(raw);
+        self.override_election_timeout(raw);
     }
 
     /// Limits `due_ticks` to the longest election timeout by skipping the excess, and returns the number left to deliver.

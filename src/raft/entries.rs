@@ -28,7 +28,7 @@ const FREED_BYTES_PER_STEP: u64 = 8 * 1024 * 1024;
 /// Number of steps without a new chunk after which removed chunks are no longer kept for reuse.
 const REUSE_STEPS: u32 = 256;
 /// Maximum size of a *small* chunk, in bytes. Only small chunks are kept for reuse.
-const REUSED_CHUNK_BYTES_MAX: u64 = 1024 * 1024;
+const SMALL_CHUNK_BYTES_MAX: u64 = 1024 * 1024;
 /// Size of an entry without its content, in bytes. It is not `size_of`, so that a node behaves the same with either
 /// protobuf library that raft-rs supports.
 const ENTRY_OVERHEAD_BYTES: usize = 96;
@@ -59,8 +59,8 @@ struct Chunk {
 }
 
 impl Chunk {
-    fn is_reusable(&self) -> bool {
-        self.bytes <= REUSED_CHUNK_BYTES_MAX
+    fn is_small(&self) -> bool {
+        self.bytes <= SMALL_CHUNK_BYTES_MAX
     }
 }
 
@@ -102,7 +102,7 @@ impl Entries {
         chunk.entries.get(physical_offset % CHUNK_ENTRIES)
     }
 
-    pub(super) fn back(&self) -> Option<&eraftpb::Entry> {
+    pub(super) fn last(&self) -> Option<&eraftpb::Entry> {
         self.chunks.back()?.entries.last()
     }
 
@@ -117,7 +117,7 @@ impl Entries {
     }
 
     /// Counts backward from offset `end` (exclusive), and returns how many entries fit into `count_max` and `bytes_max`.
-    pub(super) fn count_fitting(&self, end: usize, count_max: usize, bytes_max: u64) -> usize {
+    pub(super) fn count_fitting_before(&self, end: usize, count_max: usize, bytes_max: u64) -> usize {
         let start_min = end.saturating_sub(count_max);
         let mut start = end;
         let mut remaining_bytes = bytes_max;
@@ -164,10 +164,10 @@ impl Entries {
     /// Appends an empty chunk, in the memory of a removed one if possible.
     fn add_chunk(&mut self) {
         // Garbage is kept only while the entries are small. Reuse would save little compared with large entries.
-        let has_small_entries = self.chunks.back().is_some_and(|full_chunk| full_chunk.is_reusable());
+        let has_small_entries = self.chunks.back().is_some_and(|full_chunk| full_chunk.is_small());
         self.reuse_steps_left = if has_small_entries { REUSE_STEPS } else { 0 };
         // A chunk that an image still shares cannot be reused.
-        let mut entries = if let Some(garbage_chunk) = self.garbage.pop_if(|chunk| chunk.is_reusable())
+        let mut entries = if let Some(garbage_chunk) = self.garbage.pop_if(|chunk| chunk.is_small())
             && let Some(unshared_chunk) = Arc::into_inner(garbage_chunk)
         {
             unshared_chunk.entries
@@ -245,8 +245,8 @@ impl Entries {
     /// Frees one step's share of the garbage, unless it is kept for reuse.
     pub(super) fn free_garbage(&mut self) {
         self.reuse_steps_left = self.reuse_steps_left.saturating_sub(1);
-        let is_garbage_reusable = self.garbage.last().is_some_and(|chunk| chunk.is_reusable());
-        let has_small_entries = self.chunks.back().is_some_and(|chunk| chunk.is_reusable());
+        let is_garbage_reusable = self.garbage.last().is_some_and(|chunk| chunk.is_small());
+        let has_small_entries = self.chunks.back().is_some_and(|chunk| chunk.is_small());
         if self.reuse_steps_left > 0 && is_garbage_reusable && has_small_entries {
             return;
         }
@@ -356,7 +356,10 @@ mod tests {
     #[test]
     fn nothing_fits_before_a_position_beyond_the_end() {
         let entries = with_indexes(&[1, 2]);
-        assert_eq!([2, 3, CHUNK_ENTRIES + 1].map(|end| entries.count_fitting(end, 2, u64::MAX)), [2, 0, 0]);
+        assert_eq!(
+            [2, 3, CHUNK_ENTRIES + 1].map(|end| entries.count_fitting_before(end, 2, u64::MAX)),
+            [2, 0, 0]
+        );
     }
 
     proptest! {
@@ -386,7 +389,7 @@ mod tests {
                 }
                 prop_assert_eq!(entries.len(), model.len());
                 prop_assert_eq!(indexes(&entries), model.clone());
-                prop_assert_eq!(entries.back().map(|last| last.index), model.last().copied());
+                prop_assert_eq!(entries.last().map(|last| last.index), model.last().copied());
                 let memory_bytes: u64 = entries.chunks.iter().flat_map(|chunk| &chunk.entries).map(entry_memory_bytes).sum();
                 prop_assert_eq!(entries.bytes(), memory_bytes);
                 let count_max = entries.len() / 3 * 2;
@@ -395,7 +398,7 @@ mod tests {
                     let end = entries.len();
                     entries.iter_from(end - count).map(entry_memory_bytes).sum::<u64>() <= bytes_max
                 });
-                prop_assert_eq!(Some(entries.count_fitting(entries.len(), count_max, bytes_max)), fitting_count);
+                prop_assert_eq!(Some(entries.count_fitting_before(entries.len(), count_max, bytes_max)), fitting_count);
             }
             for (copy, model) in copies {
                 prop_assert_eq!(indexes(&copy), model);

@@ -101,8 +101,12 @@ impl Refusal {
 }
 
 /// Checks whether `message` may be passed to raft-rs. `from` is the authenticated sender.
-pub(super) fn admit(recipient: &Recipient<'_>, from: NodeId, message: &Message) -> Result<(), Refusal> {
-    let raft = &recipient.raw.raft;
+pub(super) fn check_message(
+    recipient: &Recipient<'_>,
+    from: NodeId,
+    message: &Message,
+) -> Result<(), Refusal> {
+    let raft = &recipient.raw_node.raft;
     recipient.check_envelope(from, message)?;
     if message.term.value() < raft.term {
         // raft-rs ignores the content of a message of an earlier term, so it needs no check. It may legitimately
@@ -174,7 +178,7 @@ fn check_entry_sequence(leader_term: Term, previous: Position, entries: &[Entry]
 /// State of the receiving node that messages are compared with.
 pub(super) struct Recipient<'a> {
     /// State of raft-rs.
-    pub(super) raw: &'a RawNode<Log>,
+    pub(super) raw_node: &'a RawNode<Log>,
     /// Whether every entry that was ever appended is durable, including those that were replaced since.
     pub(super) is_log_durable: bool,
     /// Whether the node has promised its leader to elect no other leader. See [`promise`](super::promise).
@@ -183,16 +187,16 @@ pub(super) struct Recipient<'a> {
 
 impl Recipient<'_> {
     fn last_index(&self) -> u64 {
-        self.raw.raft.raft_log.last_index()
+        self.raw_node.raft.raft_log.last_index()
     }
 
     fn is_leader(&self) -> bool {
-        self.raw.raft.state == StateRole::Leader
+        self.raw_node.raft.state == StateRole::Leader
     }
 
     /// Checks the receiver, the sender and the term.
     fn check_envelope(&self, from: NodeId, message: &Message) -> Result<(), Refusal> {
-        let raft = &self.raw.raft;
+        let raft = &self.raw_node.raft;
         require(message.to.value() == raft.id, Refusal::Misaddressed)?;
         require(from.value() != raft.id, Refusal::Stranger)?;
         self.check_sender(from, &message.body)?;
@@ -207,7 +211,7 @@ impl Recipient<'_> {
     /// a candidate. A member that was suspended for a damaged disk counts as unknown, because it may have rejoined in entries
     /// that this node lacks.
     fn check_sender(&self, from: NodeId, body: &Body) -> Result<(), Refusal> {
-        let membership = self.raw.store().membership();
+        let membership = self.raw_node.store().membership();
         if membership.contains(from) {
             return Ok(());
         }
@@ -234,7 +238,7 @@ impl Recipient<'_> {
 
     /// Checks that a committed entry never changes (Raft §5.4.3).
     fn check_agrees_with_committed(&self, position: Position) -> Result<(), Refusal> {
-        let raft_log = &self.raw.raft.raft_log;
+        let raft_log = &self.raw_node.raft.raft_log;
         let index = position.index.value();
         let is_committed = index <= raft_log.committed;
         // The log also knows the term of the entry just before its first one.
@@ -247,7 +251,7 @@ impl Recipient<'_> {
 
     /// Checks that this node does not lead `term`, which the sender claims to lead (Raft §5.2).
     fn check_no_second_leader(&self, term: Term) -> Result<(), Refusal> {
-        let leads_same_term = self.is_leader() && term.value() == self.raw.raft.term;
+        let leads_same_term = self.is_leader() && term.value() == self.raw_node.raft.term;
         require(!leads_same_term, Refusal::SecondLeader)
     }
 

@@ -29,7 +29,7 @@ use raft::{INVALID_ID, Inflights, NO_LIMIT, ProgressState, RawNode, StateRole};
 use serde::{Deserialize, Serialize};
 
 use super::announce::Announcement;
-use super::config::{COMMITTED_BYTES_PER_READY, configure};
+use super::config::{COMMITTED_BYTES_PER_READY, raft_rs_config};
 use super::election::ClockImage;
 use super::flow::Flow;
 use super::guard::Refusal;
@@ -58,7 +58,7 @@ pub struct Image {
     soft_state: SoftState,
     vote: Option<NodeId>,
     indexes: Indexes,
-    counters: Counters,
+    counters: RawScalars,
     /// Replication progress of each member, as the leader knows it. On other nodes it is stale.
     progress: SortedMap<NodeId, ProgressImage>,
     /// Whether each voter that has answered in the current election has granted its vote.
@@ -97,7 +97,7 @@ struct PendingRead {
 
 /// Scalar fields of raft-rs that appear nowhere else in the image, under the names that raft-rs gives them.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-struct Counters {
+struct RawScalars {
     election_elapsed: usize,
     /// 0 unless the node leads.
     heartbeat_elapsed: usize,
@@ -146,7 +146,7 @@ impl Raft {
         let raft = &self.raw.raft;
         let to_node_id = |id: &u64| NodeId::new(*id).expect("members count from 1");
         let is_leader = raft.state == StateRole::Leader;
-        let scalars = Counters {
+        let scalars = RawScalars {
             election_elapsed: raft.election_elapsed,
             heartbeat_elapsed: if is_leader { raft.heartbeat_elapsed() } else { 0 },
             uncommitted_size: if is_leader { raft.uncommitted_size() } else { 0 },
@@ -181,16 +181,16 @@ impl Raft {
             term_and_vote: self.term_and_vote,
             pending_vote_write: self.pending_vote_write,
             pending_append_write: self.pending_append_write,
-            outstanding: self.outstanding.renumbered_for_restore(),
-            reads: self.reads.clone(),
-            promise: self.promise,
+            outstanding: self.outstanding_readies.renumbered_for_restore(),
+            reads: self.read_rounds.clone(),
+            promise: self.no_vote_promise,
             pending_snapshot_record: self.pending_snapshot_record,
             unapplied_changes: self.unapplied_changes.clone(),
             applicable: self.caller_reads_entries.then_some(self.applicable_index),
             refusals: self.refusals.clone(),
             answered_heartbeat_at: self.answered_heartbeat_at.clone(),
             fences: self.append_barriers.clone(),
-            announcement: self.announcement.clone(),
+            announcement: self.commit_announcement.clone(),
         })
     }
 }
@@ -218,7 +218,7 @@ impl Image {
         raft_log.unstable.offset = next_index;
         self.set_soft_state(&mut raw);
         self.recreate_readies(&mut raw, next_index);
-        self.set_counters(&mut raw);
+        self.set_scalars(&mut raw);
         self.set_progress_tracker(&mut raw);
         self.set_pending_reads(&mut raw);
         let clock = self.clock.restore(&mut raw);
@@ -231,9 +231,9 @@ impl Image {
             term_and_vote: self.term_and_vote,
             pending_vote_write: self.pending_vote_write,
             pending_append_write: self.pending_append_write,
-            outstanding: self.outstanding,
-            reads: self.reads,
-            promise: self.promise,
+            outstanding_readies: self.outstanding,
+            read_rounds: self.reads,
+            no_vote_promise: self.promise,
             installing_snapshot: None,
             pending_snapshot_record: self.pending_snapshot_record,
             unapplied_changes: self.unapplied_changes,
@@ -245,7 +245,7 @@ impl Image {
             refusals: self.refusals,
             answered_heartbeat_at: self.answered_heartbeat_at,
             append_barriers: self.fences,
-            announcement: self.announcement,
+            commit_announcement: self.announcement,
         }
     }
 
@@ -262,8 +262,8 @@ impl Image {
         let commit = LogIndex::new(self.indexes.commit.value().min(last_index));
         let log = self.log.copy_prefix(last_index, self.soft_state.term, self.vote, commit);
         let applied = LogIndex::new(self.indexes.applied.value().min(last_index));
-        let config = configure(self.id, timing, flow, applied);
-        let slog_logger = logger::bridge();
+        let config = raft_rs_config(self.id, timing, flow, applied);
+        let slog_logger = logger::tracing_logger();
         let mut raw = RawNode::new(&config, log, &slog_logger).expect("the same configuration");
         if is_leader {
             // `become_leader` panics on a follower.
@@ -305,8 +305,8 @@ impl Image {
         }
     }
 
-    fn set_counters(&self, raw: &mut RawNode<Log>) {
-        let Counters { election_elapsed, heartbeat_elapsed, uncommitted_size, .. } = self.counters;
+    fn set_scalars(&self, raw: &mut RawNode<Log>) {
+        let RawScalars { election_elapsed, heartbeat_elapsed, uncommitted_size, .. } = self.counters;
         if self.soft_state.role == Role::Leader {
             // Only ticks advance the heartbeat counter. They must not trigger the quorum check.
             let tick_count = heartbeat_elapsed.min(raw.raft.heartbeat_timeout());

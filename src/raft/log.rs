@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::entries::Entries;
 use super::membership::Membership;
 use super::message::{Entry, HardState, Position, Snapshot};
-use super::payload::field_to_bytes;
+use super::payload::from_protobuf_bytes;
 use super::{Recovered, RecoveryError};
 use crate::base::id::{LogIndex, NodeId, Term};
 use crate::base::knobs::Knob;
@@ -37,7 +37,7 @@ const SENT_ENTRIES_PER_STEP: usize = 4096;
 /// Maximum number of bytes that appends read in one step.
 const SENT_BYTES_PER_STEP: u64 = 4 * 1024 * 1024;
 /// Maximum number of entries in an append after the limit of a step is reached.
-const ENTRIES_PER_FOLLOWER_MIN: usize = 16;
+const THROTTLED_APPEND_ENTRIES_MAX: usize = 16;
 /// Number of entries at the end of the log that [`Log::last_command`] searches.
 const COMMAND_SEARCH_ENTRIES: usize = 16;
 
@@ -178,9 +178,14 @@ impl Log {
     }
 
     /// Returns how many of the last `count_max` entries up to `last_index` fit into `bytes_max`.
-    pub(super) fn count_fitting(&self, last_index: LogIndex, count_max: u64, bytes_max: u64) -> u64 {
+    pub(super) fn count_last_entries_fitting(
+        &self,
+        last_index: LogIndex,
+        count_max: u64,
+        bytes_max: u64,
+    ) -> u64 {
         let end_offset = self.count_up_to(last_index.value());
-        to_u64(self.entries.count_fitting(end_offset, to_usize(count_max), bytes_max))
+        to_u64(self.entries.count_fitting_before(end_offset, to_usize(count_max), bytes_max))
     }
 
     /// Replaces the whole log by a snapshot.
@@ -218,14 +223,14 @@ impl Log {
     /// Copies the entries in `first_index..=last_index` that are in memory, up to `entries_max` and `bytes_max`.
     ///
     /// The first entry is returned whatever its size.
-    pub(super) fn read(
+    pub(super) fn copy_entries(
         &self,
         first_index: LogIndex,
         last_index: LogIndex,
         entries_max: usize,
         bytes_max: usize,
     ) -> Vec<Entry> {
-        let entries_in_range = self.range(first_index, last_index).take(entries_max);
+        let entries_in_range = self.entries_between(first_index, last_index).take(entries_max);
         let mut total_bytes = 0_usize;
         let mut entries = Vec::new();
         for entry in entries_in_range.cloned().map(Entry::from_raft) {
@@ -245,14 +250,18 @@ impl Log {
         first_index: LogIndex,
         last_index: LogIndex,
     ) -> impl Iterator<Item = Entry> {
-        self.range(first_index, last_index)
+        self.entries_between(first_index, last_index)
             .filter(|entry| entry.get_entry_type() != eraftpb::EntryType::EntryNormal)
             .cloned()
             .map(Entry::from_raft)
     }
 
     /// Returns the entries in `first_index..=last_index` that are in memory.
-    fn range(&self, first_index: LogIndex, last_index: LogIndex) -> impl Iterator<Item = &eraftpb::Entry> {
+    fn entries_between(
+        &self,
+        first_index: LogIndex,
+        last_index: LogIndex,
+    ) -> impl Iterator<Item = &eraftpb::Entry> {
         // A range that begins before the first entry in memory is read from offset 0.
         let start_offset = to_usize(first_index.value().saturating_sub(self.first_entry_index()));
         self.entries.iter_from(start_offset).take_while(move |entry| entry.index <= last_index.value())
@@ -287,7 +296,7 @@ impl Log {
     }
 
     /// Returns the memory that the entries take, in bytes.
-    pub(super) fn bytes(&self) -> u64 {
+    pub(super) fn memory_bytes(&self) -> u64 {
         self.entries.bytes()
     }
 
@@ -298,7 +307,7 @@ impl Log {
                 && entry.get_entry_type() == eraftpb::EntryType::EntryNormal
                 && !entry.data.is_empty()
             {
-                return Some(field_to_bytes(entry.data.clone()));
+                return Some(from_protobuf_bytes(entry.data.clone()));
             }
         }
         None
@@ -306,7 +315,7 @@ impl Log {
 
     /// Returns the index of the last entry, or that of `start` if no entry is in memory.
     pub(super) fn last_entry_index(&self) -> u64 {
-        self.entries.back().map_or(self.start.index.value(), |entry| entry.index)
+        self.entries.last().map_or(self.start.index.value(), |entry| entry.index)
     }
 
     /// Returns the number of indexes from the first one in memory up to and including `index`, or 0 if `index` is earlier.
@@ -354,7 +363,7 @@ impl Storage for Log {
         }
         let mut entry_count = end_offset.saturating_sub(start_offset);
         if is_throttled {
-            entry_count = entry_count.min(ENTRIES_PER_FOLLOWER_MIN);
+            entry_count = entry_count.min(THROTTLED_APPEND_ENTRIES_MAX);
         }
         let bytes_max = max_size.into().unwrap_or(raft::NO_LIMIT);
         let mut entries = Vec::new();
@@ -457,7 +466,7 @@ mod tests {
         assert_eq!(log.last_index().unwrap(), 3);
         assert_eq!(log.term(3).unwrap(), 2);
         assert_eq!(
-            log.read(LogIndex::new(2), LogIndex::new(9), 9, usize::MAX),
+            log.copy_entries(LogIndex::new(2), LogIndex::new(9), 9, usize::MAX),
             vec![entry(2, 1), entry(3, 2)]
         );
     }

@@ -3,7 +3,7 @@
 use slog::{Drain, Level, Logger, Never, OwnedKVList, Record};
 
 /// Makes the logger for raft-rs.
-pub(super) fn bridge() -> Logger {
+pub(super) fn tracing_logger() -> Logger {
     Logger::root(Bridge, slog::o!())
 }
 

@@ -12,7 +12,7 @@ use raft::{RawNode, StateRole};
 
 use super::announce::Announcement;
 use super::committed::CommittedEntries;
-use super::config::configure;
+use super::config::raft_rs_config;
 use super::election::ElectionClock;
 use super::flow::Flow;
 use super::guard::Refusal;
@@ -71,11 +71,11 @@ pub struct Raft {
     /// Last `Ready` that appended entries, until it is durable.
     pub(super) pending_append_write: Option<ReadyNumber>,
     /// `Ready`s that raft-rs has returned, and that are not known to be durable.
-    pub(super) outstanding: OutstandingReadies,
+    pub(super) outstanding_readies: OutstandingReadies,
     /// Read index rounds, with which a leader confirms linearizable reads.
-    pub(super) reads: ReadRounds,
+    pub(super) read_rounds: ReadRounds,
     /// This voter's promise not to elect another leader for a while, on which the leader's lease relies.
-    pub(super) promise: Promise,
+    pub(super) no_vote_promise: Promise,
     /// Snapshot that raft-rs has accepted, but has not returned in a `Ready` yet.
     pub(super) installing_snapshot: Option<Snapshot>,
     /// The write that makes an installed snapshot the current one on disk, until it is durable.
@@ -101,7 +101,7 @@ pub struct Raft {
     /// which the follower will reject. Rejections below that index are outdated.
     pub(super) append_barriers: SortedMap<NodeId, LogIndex>,
     /// State of the broadcast of the commit index, which is needed when no append carries it.
-    pub(super) announcement: Announcement,
+    pub(super) commit_announcement: Announcement,
 }
 
 impl Raft {
@@ -131,8 +131,9 @@ impl Raft {
         flow.validate().expect("the caller validates the flow");
         let hard_state = recovered.hard_state;
         let log = recovered.into_log(id)?;
-        let config = configure(id, timing, flow, log.snapshot_at().index);
-        let mut raw = RawNode::new(&config, log, &logger::bridge()).expect("a validated configuration");
+        let config = raft_rs_config(id, timing, flow, log.snapshot_at().index);
+        let mut raw =
+            RawNode::new(&config, log, &logger::tracing_logger()).expect("a validated configuration");
         let election_timeout_ticks = election::duration_to_ticks(timing.election_timeout.start)
             ..election::duration_to_ticks(timing.election_timeout.end);
         let clock = ElectionClock::start(seed, election_timeout_ticks, now, &mut raw);
@@ -146,9 +147,9 @@ impl Raft {
             term_and_vote: TermAndVote { term: hard_state.term, vote: hard_state.vote },
             pending_vote_write: None,
             pending_append_write: None,
-            outstanding: OutstandingReadies::default(),
-            reads: ReadRounds::new(id, boot),
-            promise: Promise::expired(timing.election_timeout.start),
+            outstanding_readies: OutstandingReadies::default(),
+            read_rounds: ReadRounds::new(id, boot),
+            no_vote_promise: Promise::expired(timing.election_timeout.start),
             installing_snapshot: None,
             pending_snapshot_record: None,
             unapplied_changes: VecDeque::new(),
@@ -160,7 +161,7 @@ impl Raft {
             refusals: BTreeMap::new(),
             answered_heartbeat_at: SortedMap::new(),
             append_barriers: SortedMap::new(),
-            announcement: Announcement::default(),
+            commit_announcement: Announcement::default(),
         })
     }
 
@@ -216,7 +217,7 @@ impl Raft {
         entries_max: usize,
         bytes_max: usize,
     ) -> Vec<Entry> {
-        self.raw.store().read(from, self.indexes().commit, entries_max, bytes_max)
+        self.raw.store().copy_entries(from, self.indexes().commit, entries_max, bytes_max)
     }
 
     /// Returns a cheap copy of the committed entries after `index`, unless the log lacks some of them.
@@ -232,13 +233,13 @@ impl Raft {
     /// Returns the memory used by log entries, in bytes.
     #[must_use]
     pub fn log_bytes(&self) -> u64 {
-        self.raw.store().bytes()
+        self.raw.store().memory_bytes()
     }
 
     /// Returns how many of the last `count_max` entries up to `last_index` fit into `bytes_max` of memory.
     #[must_use]
     pub fn entries_fitting(&self, last_index: LogIndex, count_max: u64, bytes_max: u64) -> u64 {
-        self.raw.store().count_fitting(last_index, count_max, bytes_max)
+        self.raw.store().count_last_entries_fitting(last_index, count_max, bytes_max)
     }
 
     /// Returns the number of refused messages, by reason.
@@ -272,11 +273,11 @@ impl Raft {
 
     fn handle_message(&mut self, from: NodeId, message: Message) {
         let recipient = guard::Recipient {
-            raw: &self.raw,
+            raw_node: &self.raw,
             is_log_durable: self.is_log_durable(),
-            has_promised_not_to_vote: self.promise.is_active(self.now),
+            has_promised_not_to_vote: self.no_vote_promise.is_active(self.now),
         };
-        if let Err(refusal) = guard::admit(&recipient, from, &message) {
+        if let Err(refusal) = guard::check_message(&recipient, from, &message) {
             self.count_refusal(from, refusal);
             if refusal == Refusal::TermTooFarAhead {
                 self.raise_term_toward(from, &message);
@@ -289,7 +290,7 @@ impl Raft {
             // This node is too far behind to take over. The leader's transfer times out.
             return;
         }
-        self.promise.renew_on_read_request(self.now, self.raw.raft.term, &message);
+        self.no_vote_promise.renew_on_read_request(self.now, self.raw.raft.term, &message);
         self.adopt_follower_commit(&message);
         self.step_peer_message(from, message);
     }
@@ -388,14 +389,14 @@ impl Raft {
     }
 
     fn end_input(&mut self) {
-        self.clock.override_timeout(&mut self.raw);
+        self.clock.override_election_timeout(&mut self.raw);
         self.update_soft_state();
-        self.announcement.update(self.now, &self.raw.raft);
+        self.commit_announcement.update(self.now, &self.raw.raft);
     }
 
     fn handle_persisted(&mut self, last_durable: ReadyNumber) {
         // raft-rs numbers its `Ready`s differently.
-        let raft_rs_ready_number = self.outstanding.mark_durable(last_durable);
+        let raft_rs_ready_number = self.outstanding_readies.mark_durable(last_durable);
         self.raw.on_persist_ready(raft_rs_ready_number);
         // Forget each pending write that is now durable.
         self.pending_vote_write.take_if(|ready| *ready <= last_durable);
@@ -419,7 +420,7 @@ impl Raft {
             if !stays_leader {
                 self.answered_heartbeat_at.clear();
                 self.append_barriers.clear();
-                self.outputs.extend(self.reads.abort());
+                self.outputs.extend(self.read_rounds.abort());
             }
             self.outputs.push_back(Output::Standing(soft_state));
         }
@@ -432,8 +433,8 @@ impl Raft {
 
     /// Sends the commit index to the followers without the usual delay, because a read at a follower waits for it.
     pub(crate) fn announce_commit_now(&mut self) {
-        if matches!(self.announcement, Announcement::Committed { .. }) {
-            self.announcement.make_due();
+        if matches!(self.commit_announcement, Announcement::Committed { .. }) {
+            self.commit_announcement.make_due();
             self.send_commit_announcement();
         }
     }
@@ -447,7 +448,7 @@ impl Raft {
         self.raw.mut_store().begin_step();
         // A step yields only with committed entries left.
         let has_entries_to_output = core::mem::take(&mut self.has_yielded);
-        let must_delay_campaign = self.promise.is_active(now)
+        let must_delay_campaign = self.no_vote_promise.is_active(now)
             || self.clock.is_election_waiting_for_sync(now, &self.raw)
             || has_entries_to_output;
         let is_eligible = may_lead && self.raw.raft.promotable() && !self.has_large_apply_backlog();
@@ -455,16 +456,16 @@ impl Raft {
         self.apply_work_in_step = 0;
         let has_skipped_campaign = self.clock.deliver_ticks(now, &mut self.raw, may_campaign);
         if has_skipped_campaign && !is_eligible {
-            self.clock.skip_campaign(&mut self.raw);
+            self.clock.forget_leader_and_restart_timeout(&mut self.raw);
         }
         self.update_soft_state();
-        self.announcement.update(self.now, &self.raw.raft);
+        self.commit_announcement.update(self.now, &self.raw.raft);
     }
 
     /// Sends the commit index to the followers, if that is due. Returns whether it has sent a message.
     fn send_commit_announcement(&mut self) -> bool {
-        let is_first_announcement = !self.announcement.has_informed_any_follower();
-        let has_sent = self.announcement.send_if_due(&mut self.raw.raft);
+        let is_first_announcement = !self.commit_announcement.has_informed_any_follower();
+        let has_sent = self.commit_announcement.send_if_due(&mut self.raw.raft);
         if has_sent && is_first_announcement {
             // The commit index is sent in heartbeats, so this begins a new heartbeat round.
             self.clock.heartbeat_round = HeartbeatRound::default();
@@ -487,7 +488,7 @@ impl Raft {
     /// Makes a new promise not to vote. Must be called after a restart, because a promise that the previous process
     /// made may not have expired yet.
     pub(crate) fn renew_promise_after_restart(&mut self) {
-        self.promise.renew(self.now);
+        self.no_vote_promise.renew(self.now);
     }
 }
 
@@ -506,15 +507,15 @@ impl Machine for Raft {
             }
             Input::ReadIndex(round) => {
                 // The new round replaces the one in progress.
-                self.outputs.extend(self.reads.abort());
-                self.outputs.extend(self.reads.begin(round, &mut self.raw));
+                self.outputs.extend(self.read_rounds.abort());
+                self.outputs.extend(self.read_rounds.begin(round, &mut self.raw));
             }
             Input::Persisted(number) => self.handle_persisted(number),
             Input::Change { id, change } => self.handle_change(id, &change),
             Input::HandOver(to) => self.handle_leadership_transfer(to),
             Input::StepDown => self.handle_step_down(),
             Input::Applied(index) => self.handle_applied(index),
-            Input::Install { from, term, snapshot } => self.handle_install(from, term, snapshot),
+            Input::Install { from, term, snapshot } => self.handle_install_snapshot(from, term, snapshot),
             Input::SnapshotSent { to, arrived } => self.handle_snapshot_sent(to, arrived),
             Input::Compact { at, membership, retained } => self.handle_compact(at, &membership, retained),
             Input::Unreachable(node) => self.raw.report_unreachable(node.value()),
@@ -533,9 +534,9 @@ impl Machine for Raft {
             // After a yield, committed entries wait for the next step, but writes and messages do not.
             if !self.has_yielded && !self.committed_queue.is_empty() {
                 self.output_committed();
-            } else if !self.has_yielded || self.has_urgent_output() {
+            } else if !self.has_yielded || self.has_ready_besides_committed() {
                 self.collect_ready();
-                self.clock.override_timeout(&mut self.raw);
+                self.clock.override_election_timeout(&mut self.raw);
             }
         }
         // Announcements come last, so that they do not delay the answers to the committed commands.
@@ -552,7 +553,7 @@ impl Machine for Raft {
         if self.has_yielded {
             return Some(self.now);
         }
-        let deadlines = [self.clock.deadline(&self.raw), self.announcement.deadline()];
+        let deadlines = [self.clock.deadline(&self.raw), self.commit_announcement.deadline()];
         deadlines.into_iter().flatten().min()
     }
 }
@@ -566,5 +567,5 @@ impl fmt::Debug for Raft {
 }
 
 fn command_to_entry(command: Bytes) -> eraftpb::Entry {
-    eraftpb::Entry { data: payload::bytes_to_field(command), ..eraftpb::Entry::default() }
+    eraftpb::Entry { data: payload::to_protobuf_bytes(command), ..eraftpb::Entry::default() }
 }

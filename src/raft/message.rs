@@ -16,7 +16,7 @@ use raft::eraftpb::{EntryType, MessageType};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::membership::{Change, Membership};
-use super::payload::{bytes_to_field, field_to_bytes};
+use super::payload::{from_protobuf_bytes, to_protobuf_bytes};
 use crate::base::id::{LogIndex, NodeId, Term};
 use crate::base::payload;
 
@@ -204,7 +204,7 @@ impl Body {
         let commit = LogIndex::new(message.commit);
         let index = LogIndex::new(message.index);
         let log_term = Term::new(message.log_term);
-        let context = field_to_bytes(message.take_context());
+        let context = from_protobuf_bytes(message.take_context());
         match message.get_msg_type() {
             MessageType::MsgAppend => {
                 let entries = message.take_entries().into_iter().map(Entry::from_raft).collect();
@@ -269,12 +269,12 @@ impl Body {
             Body::Heartbeat { commit, context } => {
                 message.set_msg_type(MessageType::MsgHeartbeat);
                 message.commit = commit.value();
-                message.context = bytes_to_field(context);
+                message.context = to_protobuf_bytes(context);
             }
             Body::HeartbeatResponse { commit, context } => {
                 message.set_msg_type(MessageType::MsgHeartbeatResponse);
                 message.commit = commit.value();
-                message.context = bytes_to_field(context);
+                message.context = to_protobuf_bytes(context);
             }
             Body::TimeoutNow => message.set_msg_type(MessageType::MsgTimeoutNow),
         }
@@ -295,7 +295,7 @@ impl Ballot {
         message.commit = self.commit.index.value();
         message.commit_term = self.commit.term.value();
         if self.transfer {
-            message.context = bytes_to_field(Bytes::from_static(CAMPAIGN_TRANSFER));
+            message.context = to_protobuf_bytes(Bytes::from_static(CAMPAIGN_TRANSFER));
         }
     }
 }
@@ -346,7 +346,7 @@ impl Entry {
     pub(super) fn from_raft(mut entry: eraftpb::Entry) -> Entry {
         let position = Position { index: LogIndex::new(entry.index), term: Term::new(entry.term) };
         let content = match entry.get_entry_type() {
-            EntryType::EntryNormal => Content::Command(field_to_bytes(entry.take_data())),
+            EntryType::EntryNormal => Content::Command(from_protobuf_bytes(entry.take_data())),
             EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {
                 let change = Change::decode(entry.get_context());
                 Content::Change(change.expect("a change in the log was encoded here"))
@@ -371,7 +371,7 @@ impl Content {
     pub(super) fn into_raft(self) -> eraftpb::Entry {
         let mut entry = eraftpb::Entry::default();
         match self {
-            Content::Command(command) => entry.data = bytes_to_field(command),
+            Content::Command(command) => entry.data = to_protobuf_bytes(command),
             Content::Change(change) => {
                 entry.set_entry_type(EntryType::EntryConfChangeV2);
                 entry.context = change.encode().into();

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 
 /// Returns the value for a field. With prost, this copies bytes that are shared.
-pub(super) fn bytes_to_field<Field: From<Bytes>>(bytes: Bytes) -> Field {
+pub(super) fn to_protobuf_bytes<Field: From<Bytes>>(bytes: Bytes) -> Field {
     bytes.into()
 }
 
-pub(super) fn field_to_bytes(field: impl Into<Bytes>) -> Bytes {
+pub(super) fn from_protobuf_bytes(field: impl Into<Bytes>) -> Bytes {
     field.into()
 }

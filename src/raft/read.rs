@@ -55,12 +55,12 @@ impl ReadRounds {
             return Some(Output::ReadLost { round: round_number });
         }
         self.round = Some(Round { number: round_number, is_requested: false });
-        self.request_confirmation_if_ready(raw);
+        self.request_confirmation_if_due(raw);
         None
     }
 
     /// Asks a majority to confirm the leadership, once per round. Does nothing until an entry of this term is committed.
-    pub(super) fn request_confirmation_if_ready(&mut self, raw: &mut RawNode<Log>) {
+    pub(super) fn request_confirmation_if_due(&mut self, raw: &mut RawNode<Log>) {
         if let Some(Round { number, is_requested: false }) = self.round
             && raw.raft.commit_to_current_term()
         {

@@ -22,7 +22,7 @@
 //! the next step is due at once. In between, the driver can handle everything else.
 //!
 //! A short entry can change thousands of partitions, and only applying it shows how much work that is. So the caller
-//! checks the work after each entry, and [postpones](Raft::postpone) the entries that no longer fit into the step.
+//! checks the work after each entry, and [postpones](Raft::postpone_entries) the entries that no longer fit into the step.
 
 use raft::eraftpb::{self, MessageType};
 
@@ -48,8 +48,8 @@ const CANDIDATE_BACKLOG_MAX: usize = 4 * APPLY_WORK_PER_STEP;
 impl Raft {
     /// Takes everything that is ready from raft-rs, and converts it into outputs.
     pub(super) fn collect_ready(&mut self) {
-        self.reads.request_confirmation_if_ready(&mut self.raw);
-        self.leave_joint_consensus();
+        self.read_rounds.request_confirmation_if_due(&mut self.raw);
+        self.leave_joint_consensus_if_due();
         while self.raw.has_ready() {
             let mut ready = self.raw.ready();
             let persist = self.prepare_persist(&mut ready);
@@ -67,7 +67,7 @@ impl Raft {
             self.output_messages(messages_after_write, Some(ready_number));
             for read_state in ready.take_read_states() {
                 let read_index = LogIndex::new(read_state.index);
-                self.outputs.extend(self.reads.confirm(&read_state.request_ctx, read_index));
+                self.outputs.extend(self.read_rounds.confirm(&read_state.request_ctx, read_index));
             }
 
             let committed_entries = ready.take_committed_entries();
@@ -84,11 +84,11 @@ impl Raft {
             if let Some(index) = snapshot_index {
                 // The snapshot's state is already durable and restored. Only the record that names it as the current
                 // snapshot is not. raft-rs may continue, because the caller holds messages back until then.
-                let raft_rs_number = self.outstanding.mark_durable(ready_number);
+                let raft_rs_number = self.outstanding_readies.mark_durable(ready_number);
                 self.raw.on_persist_ready(raft_rs_number);
                 self.raw.advance_apply_to(index.value());
             }
-            self.reads.request_confirmation_if_ready(&mut self.raw);
+            self.read_rounds.request_confirmation_if_due(&mut self.raw);
             if has_more_committed {
                 // Take no more entries until these are applied, because only that shows how much work they are.
                 break;
@@ -101,7 +101,7 @@ impl Raft {
         let entries: Vec<Entry> = ready.take_entries().into_iter().map(Entry::from_raft).collect();
         let last_position = entries.last().map(|entry| entry.at);
         let raft_rs_number = ready.number();
-        let ready_number = self.outstanding.push(raft_rs_number, last_position);
+        let ready_number = self.outstanding_readies.push(raft_rs_number, last_position);
         let snapshot = self.installing_snapshot.take();
         if let Some(snapshot) = &snapshot {
             assert_eq!(
@@ -156,7 +156,7 @@ impl Raft {
     }
 
     /// Takes back the last entries of an [`Output::Commit`], which were not applied. The next step outputs them again.
-    pub(crate) fn postpone(&mut self, entries: impl DoubleEndedIterator<Item = Entry>) {
+    pub(crate) fn postpone_entries(&mut self, entries: impl DoubleEndedIterator<Item = Entry>) {
         for entry in entries.rev() {
             self.committed_queue.push_front(entry);
         }
@@ -182,7 +182,7 @@ impl Raft {
         entries_max: usize,
         bytes_max: usize,
     ) -> Vec<Entry> {
-        self.raw.store().read(index.next(), self.applicable_index(), entries_max, bytes_max)
+        self.raw.store().copy_entries(index.next(), self.applicable_index(), entries_max, bytes_max)
     }
 
     /// Returns whether a caller that reads committed entries itself has too many left to apply for this node to
@@ -203,7 +203,7 @@ impl Raft {
     }
 
     /// Returns whether the committed entries that are not applied yet have to wait for the next step.
-    pub(crate) fn is_step_full(&self) -> bool {
+    pub(crate) fn is_step_budget_spent(&self) -> bool {
         // The entries of an output are counted before they are applied, so they still fit at exactly the limit.
         self.apply_work_in_step > apply_work_max()
     }
@@ -212,7 +212,7 @@ impl Raft {
     ///
     /// Writes and messages must not wait for a backlog of committed entries. They would pile up into one long step and one
     /// large write.
-    pub(super) fn has_urgent_output(&self) -> bool {
+    pub(super) fn has_ready_besides_committed(&self) -> bool {
         let raft = &self.raw.raft;
         let has_writes =
             !raft.raft_log.unstable_entries().is_empty() || raft.raft_log.unstable_snapshot().is_some();

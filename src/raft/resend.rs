@@ -91,7 +91,7 @@ impl Raft {
         let had_barrier = self.append_barriers.contains_key(&follower);
         self.remove_answered_barrier(follower, rejected_index);
         // raft-rs restarts replication at a rejection that is beyond the match index while it pipelines appends.
-        if let Some(progress) = self.progress_mut(follower)
+        if let Some(progress) = self.follower_progress_mut(follower)
             && progress.state == ProgressState::Replicate
             && rejected_index.value() > progress.matched
         {
@@ -131,7 +131,7 @@ impl Raft {
     }
 
     /// Returns the replication progress of a follower, or `None` if this node is not its leader.
-    fn progress_mut(&mut self, follower: NodeId) -> Option<&mut raft::Progress> {
+    fn follower_progress_mut(&mut self, follower: NodeId) -> Option<&mut raft::Progress> {
         if self.raw.raft.state != StateRole::Leader {
             return None;
         }
@@ -152,7 +152,7 @@ impl Raft {
     /// restore afterwards, or `None` if nothing is withheld.
     fn withhold_entries(&mut self, follower: NodeId) -> Option<ProgressState> {
         let first_index = self.raw.raft.raft_log.first_index();
-        let progress = self.progress_mut(follower)?;
+        let progress = self.follower_progress_mut(follower)?;
         let needs_snapshot = progress.next_idx < first_index;
         let awaits_response = progress.is_paused() && progress.state != ProgressState::Snapshot;
         if !awaits_response || needs_snapshot {
@@ -162,7 +162,7 @@ impl Raft {
     }
 
     fn restore_progress_state(&mut self, follower: NodeId, state: ProgressState) {
-        if let Some(progress) = self.progress_mut(follower) {
+        if let Some(progress) = self.follower_progress_mut(follower) {
             progress.state = state;
             // The heartbeat response has cleared `paused`, but a probing append is still unanswered.
             progress.paused = state == ProgressState::Probe;
@@ -171,7 +171,7 @@ impl Raft {
 
     /// Sends an append without entries, which arrives after those in flight.
     fn query_log_end(&mut self, follower: NodeId) {
-        let Some(progress) = self.progress_mut(follower) else { return };
+        let Some(progress) = self.follower_progress_mut(follower) else { return };
         let previous_index = progress.next_idx - 1;
         self.send_empty_append(follower, previous_index);
     }
@@ -200,7 +200,7 @@ impl Raft {
 
     /// In the state `Probe`, sends the one append in flight again if the follower's log ends just before its entries.
     fn resend_probe_if_lost(&mut self, follower: NodeId, accepted_index: LogIndex) {
-        let Some(progress) = self.progress_mut(follower) else { return };
+        let Some(progress) = self.follower_progress_mut(follower) else { return };
         let is_probe_in_flight = progress.state == ProgressState::Probe && progress.paused;
         if is_probe_in_flight && progress.next_idx == accepted_index.value() + 1 {
             progress.paused = false;

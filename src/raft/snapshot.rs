@@ -65,7 +65,7 @@ impl Raft {
     /// # Panics
     ///
     /// If [`Raft::admit_snapshot`] does not admit it.
-    pub(super) fn handle_install(&mut self, from: NodeId, term: Term, snapshot: Snapshot) {
+    pub(super) fn handle_install_snapshot(&mut self, from: NodeId, term: Term, snapshot: Snapshot) {
         let admission = self.admit_snapshot(from, term, snapshot.at, &snapshot.membership);
         assert_eq!(admission, Ok(()), "the caller installs only an admitted snapshot");
         let mut message = eraftpb::Message::default();

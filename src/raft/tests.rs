@@ -154,10 +154,10 @@ fn read_is_not_confirmed_before_the_leader_has_committed_in_its_term() {
     raft.handle(Instant::ORIGIN, Input::ReadIndex(7));
     let context = [1, 1, 7].map(u64::to_le_bytes).concat();
     let index = LogIndex::new(3);
-    assert_eq!(raft.reads.confirm(&context, BIRTH.index), None);
+    assert_eq!(raft.read_rounds.confirm(&context, BIRTH.index), None);
     receive(&mut raft, 2, Body::AppendAccepted { index, commit: BIRTH.index });
     drain(&mut raft);
-    assert_eq!(raft.reads.confirm(&context, index), Some(Output::ReadAt { round: 7, index }));
+    assert_eq!(raft.read_rounds.confirm(&context, index), Some(Output::ReadAt { round: 7, index }));
 }
 
 #[test]
@@ -270,9 +270,9 @@ fn announcement_follows_its_commit_and_replaces_a_heartbeat() {
 fn postponed_entries_leave_room_in_the_next_step() {
     let mut raft = follower(2, LogIndex::new(2));
     let Some(Output::Commit(entries)) = drain(&mut raft).pop() else { panic!("entry 2 is committed") };
-    raft.postpone(core::iter::repeat_n(entries[0].clone(), 10_000));
+    raft.postpone_entries(core::iter::repeat_n(entries[0].clone(), 10_000));
     raft.reset_apply_work();
     assert_matches!(raft.poll(), Some(Output::Commit(_)));
     raft.record_apply_work(1);
-    assert!(!raft.is_step_full());
+    assert!(!raft.is_step_budget_spent());
 }

@@ -38,7 +38,7 @@ impl Stored {
         let directory = FolderDirectory { folder: SystemFolder::of_others(path.as_ref()) };
         let free_bytes = directory.free_bytes();
         // Unknown free space counts as too little.
-        if let Some(ballast_bytes) = directory.length(BALLAST_FILE)?
+        if let Some(ballast_bytes) = directory.file_length(BALLAST_FILE)?
             && free_bytes.is_none_or(|free_bytes| free_bytes < ballast_bytes)
         {
             directory.remove(BALLAST_FILE)?;
@@ -107,7 +107,7 @@ impl<F: Folder> Directory for FolderDirectory<F> {
         self.folder.free_bytes()
     }
 
-    fn length(&self, name: &str) -> io::Result<Option<u64>> {
+    fn file_length(&self, name: &str) -> io::Result<Option<u64>> {
         self.with_path_in_error(name, |folder| {
             // Unlike `open`, `list` tells a missing directory, which must be an error, from a missing file.
             let exists = folder.list()?.iter().any(|listed_name| listed_name == name);
@@ -142,7 +142,7 @@ impl<F: Folder> Directory for FolderDirectory<F> {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        let exists = self.length(name)?.is_some();
+        let exists = self.file_length(name)?.is_some();
         if !exists {
             return Ok(());
         }

@@ -19,7 +19,7 @@ const ITEMS_PER_DATAGRAM: usize = 16;
 
 impl Calls {
     /// Returns the members whose metadata is being fetched.
-    pub(super) fn metadata_fetch_owners(&self) -> impl Iterator<Item = NodeId> {
+    pub(super) fn members_with_open_fetch(&self) -> impl Iterator<Item = NodeId> {
         self.open.values().filter_map(|call| match call.purpose {
             Purpose::Metadata(fetch) => Some(fetch.owner),
             Purpose::Join
@@ -53,7 +53,7 @@ impl Swim {
     pub(super) fn handle_question(&mut self, call_id: CallId, from: NodeId, question: Question) {
         // Only a ping may come with this member's own ID: it is how two processes detect that they share an ID.
         let is_impersonation = from == self.config.id && question != Question::Ping;
-        let exceeds_rate_limit = !self.rate_limit.try_spend(from, rate_limit_cost(&question));
+        let exceeds_rate_limit = !self.rate_limit.charge(from, rate_limit_cost(&question));
         if is_impersonation {
             self.stats.forged += 1;
         }
@@ -99,12 +99,12 @@ impl Swim {
                 self.handle_differences(responder, buckets, remote_entries)
             }
             (Purpose::Exchange, Answer::Exchanged { cards, accused }) => {
-                self.handle_exchanged(responder, cards, accused)
+                self.handle_exchange_answer(responder, cards, accused)
             }
             // Another process with this member's ID has answered the ping.
             (Purpose::DuplicateProcess { epoch, boot }, Answer::Pong) => self.handle_id_conflict(epoch, boot),
             (Purpose::Metadata(fetch), Answer::Metadata { version, bytes }) => {
-                self.handle_metadata(fetch, version, bytes);
+                self.handle_metadata_answer(fetch, version, bytes);
             }
             (purpose, _) => self.on_call_failed(purpose, call.to),
         }
@@ -127,7 +127,7 @@ impl Swim {
 
     /// Expires the calls for which the driver has reported neither an answer nor a failure.
     pub(super) fn expire_calls(&mut self) {
-        let timeout = self.period().saturating_mul(CALL_TIMEOUT_PERIODS);
+        let timeout = self.protocol_period().saturating_mul(CALL_TIMEOUT_PERIODS);
         // Call IDs increase, so the first open call is the oldest.
         while let Some((_, call)) = self.calls.open.pop_first_if(|_, call| call.sent_at + timeout <= self.now)
         {

@@ -90,7 +90,7 @@ struct Link {
 const NOT_QUEUED: u8 = u8::MAX;
 
 impl Link {
-    const NONE: Link = Link { previous: None, next: None, list: NOT_QUEUED };
+    const UNLINKED: Link = Link { previous: None, next: None, list: NOT_QUEUED };
 }
 
 impl BroadcastQueue {
@@ -116,7 +116,7 @@ impl BroadcastQueue {
     pub(super) fn enqueue(&mut self, table: &Table, member: MemberIndex) {
         self.unlink(member);
         if self.links.len() <= member.as_usize() {
-            self.links.resize(table.index_bound(), Link::NONE);
+            self.links.resize(table.index_bound(), Link::UNLINKED);
         }
         let list_id = ListId { class: class_of(table.entry(member).state), transmissions: 0 };
         self.link(member, list_id, ListEnd::Front);
@@ -216,7 +216,8 @@ impl BroadcastQueue {
     /// Removes a member from its list, if it is queued.
     fn unlink(&mut self, member: MemberIndex) {
         let Some(ListId { class, transmissions }) = self.list_of(member) else { return };
-        let Link { previous, next, .. } = core::mem::replace(&mut self.links[member.as_usize()], Link::NONE);
+        let Link { previous, next, .. } =
+            core::mem::replace(&mut self.links[member.as_usize()], Link::UNLINKED);
         let list = &mut self.lists[class][transmissions];
         match previous {
             Some(previous) => self.links[previous.as_usize()].next = next,

@@ -15,7 +15,7 @@ use core::time::Duration;
 use super::member::State;
 use super::message::{Body, Header, Kind, NO_SEQUENCE};
 use super::seeds::Seed;
-use super::send::FirstItem;
+use super::send::ExtraUpdate;
 use super::state::Healing;
 use super::table::random_position;
 use super::{Lifecycle, Output, Swim, TIMER_DELAY_MIN, Target, random_delay};
@@ -136,7 +136,7 @@ impl Swim {
     fn choose_dead_member(&mut self) -> Option<Target> {
         for _ in 0..DEAD_MEMBER_DRAWS_MAX {
             // A member that has left is not pinged.
-            let index = self.table.random_dead(&mut self.rngs.heal)?;
+            let index = self.table.random_dead_or_left(&mut self.rngs.heal)?;
             let to = self.target_at(index);
             let entry = self.table.entry(index);
             if entry.state == State::Dead && !entry.is_address_unknown() {
@@ -148,7 +148,7 @@ impl Swim {
 
     fn send_heal_ping(&mut self, to: Target) {
         self.stats.heal_pings += 1;
-        self.send(to, Kind::HealPing, Body::Empty, NO_SEQUENCE, FirstItem::OwnRecord);
+        self.send(to, Kind::HealPing, Body::Empty, NO_SEQUENCE, ExtraUpdate::OwnRecord);
     }
 
     fn is_dead(&self, id: NodeId) -> bool {
@@ -157,7 +157,8 @@ impl Swim {
 
     /// Pings addresses of a seed at which no live member is known.
     pub(super) fn ping_seed(&mut self, seed_index: usize) {
-        for address in self.joining.seeds[seed_index].sample_lost_addresses(&self.table, &mut self.rngs.heal)
+        for address in self.joining.seeds[seed_index]
+            .sample_addresses_without_live_member(&self.table, &mut self.rngs.heal)
         {
             self.send_heal_ping(Target { id: None, address });
         }

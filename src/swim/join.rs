@@ -60,7 +60,7 @@ impl Swim {
         self.joining.retry_at = Some(self.now + with_jitter(delay, &mut self.rngs.heal));
     }
 
-    pub(super) fn join_if_due(&mut self) {
+    pub(super) fn retry_join_if_due(&mut self) {
         if self.joining.retry_at.is_some_and(|retry_at| retry_at <= self.now) {
             self.joining.retry_at = None;
             self.begin_join_attempt();
@@ -78,7 +78,8 @@ impl Swim {
         seed.set_addresses(addresses, self.config.address, &self.table, &mut self.rngs.heal);
         match self.lifecycle {
             Lifecycle::Joining => {
-                let candidate_addresses = seed.sample_lost_addresses(&self.table, &mut self.rngs.heal);
+                let candidate_addresses =
+                    seed.sample_addresses_without_live_member(&self.table, &mut self.rngs.heal);
                 for address in candidate_addresses {
                     // Any member at this address may answer.
                     self.send_join_request(Target { id: None, address });

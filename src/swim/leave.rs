@@ -8,7 +8,7 @@
 //! a member can refute a Left claim that another member has forged.
 
 use super::message::{Body, Kind};
-use super::send::FirstItem;
+use super::send::ExtraUpdate;
 use super::state::LeaveState;
 use super::{Event, Lifecycle, Swim};
 use crate::base::primitives::to_usize;
@@ -83,7 +83,7 @@ impl Swim {
                 leave_state.unacked_sequences.push(sequence);
             }
             let to = self.target_at(index);
-            self.send(to, Kind::Ping, Body::Empty, sequence, FirstItem::OwnRecord);
+            self.send(to, Kind::Ping, Body::Empty, sequence, ExtraUpdate::OwnRecord);
         }
     }
 

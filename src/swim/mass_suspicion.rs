@@ -56,12 +56,13 @@ impl Swim {
         }
         let timing = &self.config.timing;
         let cluster_size = self.table.cluster_size();
-        let silent_for = self.period() * self.roll_call.rounds_since_silent_count_exceeded(threshold);
+        let silent_for =
+            self.protocol_period() * self.roll_call.rounds_since_silent_count_exceeded(threshold);
         let remaining_timeout = timing.max_suspicion_timeout(cluster_size).saturating_sub(silent_for);
         let until = self.now + remaining_timeout.max(timing.min_suspicion_timeout(cluster_size));
         self.mass_suspicion =
             MassSuspicion { until: Some(until), initial_suspect_count: suspect_count, is_extended: false };
-        self.suspicions.hold_until(until);
+        self.suspicions.hold_for_mass_suspicion(until);
         self.emit(Event::ZoneUnreachable(zone));
         Some(until)
     }
@@ -85,7 +86,7 @@ impl Swim {
             let extended_until = until + timeout_min;
             self.mass_suspicion.is_extended = true;
             self.mass_suspicion.until = Some(extended_until);
-            self.suspicions.hold_until(extended_until);
+            self.suspicions.hold_for_mass_suspicion(extended_until);
         }
         true
     }

@@ -132,7 +132,7 @@ pub(super) enum Verdict {
 }
 
 /// Decides about a claim. `known` is the member's state and epoch in the local table, or `None` if it has no entry.
-pub(super) fn check_claim(claim: Claim, claimed_epoch: Epoch, known: Option<(State, Epoch)>) -> Verdict {
+pub(super) fn evaluate_claim(claim: Claim, claimed_epoch: Epoch, known: Option<(State, Epoch)>) -> Verdict {
     let Some((known_state, known_epoch)) = known else {
         return if claim == Claim::Suspect { Verdict::Incomplete } else { Verdict::Accept };
     };
@@ -222,10 +222,11 @@ mod tests {
         for (claim, state, expected) in table {
             let claimed_epoch = [epoch(5, 4), known, epoch(5, 6), epoch(6, 0)];
             let verdicts =
-                claimed_epoch.map(|claimed_epoch| check_claim(claim, claimed_epoch, Some((state, known))));
+                claimed_epoch.map(|claimed_epoch| evaluate_claim(claim, claimed_epoch, Some((state, known))));
             assert_eq!(verdicts, expected, "{claim:?} about a member that is held {state:?}");
         }
-        let strangers = [C::Alive, C::Suspect, C::Dead, C::Left].map(|claim| check_claim(claim, known, None));
+        let strangers =
+            [C::Alive, C::Suspect, C::Dead, C::Left].map(|claim| evaluate_claim(claim, known, None));
         assert_eq!(strangers, [Accept, Verdict::Incomplete, Accept, Accept]);
     }
 

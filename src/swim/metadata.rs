@@ -13,13 +13,13 @@ use core::ops::Bound;
 
 use super::member::{NO_METADATA_VERSION, Record};
 use super::message::{METADATA_INLINE_MAX, METADATA_MAX, hash_metadata};
-use super::state::{CachedMetadata, Fetch, MetadataCache, Purpose};
+use super::state::{CachedMetadata, MetadataCache, MetadataFetch, Purpose};
 use super::{Answer, Event, Question, Swim};
 use crate::base::id::NodeId;
 
 /// Maximum number of fetches in progress.
 const FETCHES_MAX: usize = 8;
-/// Maximum number of members that one call of `fetch_metadata` examines. Some may be dead, or have a fetch in progress.
+/// Maximum number of members that one call of `start_metadata_fetches` examines. Some may be dead, or have a fetch in progress.
 const FETCH_CANDIDATES_MAX: usize = 64;
 
 impl MetadataCache {
@@ -43,7 +43,7 @@ impl MetadataCache {
     /// Returns the version that is cached from the process with the boot number `boot`, or else [`NO_METADATA_VERSION`].
     ///
     /// The versions of different processes of a member are not comparable.
-    fn version(&self, id: NodeId, boot: u32) -> u32 {
+    fn cached_version(&self, id: NodeId, boot: u32) -> u32 {
         match self.by_member.get(&id) {
             Some(cached) if cached.boot == boot => cached.version,
             Some(_) | None => NO_METADATA_VERSION,
@@ -69,7 +69,7 @@ impl Swim {
             self.metadata_cache.remove(id);
             return;
         }
-        let cached_version = self.metadata_cache.version(id, boot);
+        let cached_version = self.metadata_cache.cached_version(id, boot);
         let inline_bytes: &[u8] = match metadata {
             Some(bytes) if bytes.len() <= METADATA_INLINE_MAX => bytes,
             // Assume empty metadata. If that is wrong, the hash below differs, and the metadata is fetched from its owner.
@@ -98,11 +98,11 @@ impl Swim {
     }
 
     /// Requests missing metadata, up to the limit on fetches in progress.
-    pub(super) fn fetch_metadata(&mut self) {
+    pub(super) fn start_metadata_fetches(&mut self) {
         // A member whose fetch cannot start is scheduled again, so the set may never become empty.
         let candidate_count = self.metadata_cache.to_fetch.len().min(FETCH_CANDIDATES_MAX);
         for _ in 0..candidate_count {
-            if self.calls.metadata_fetch_owners().count() >= FETCHES_MAX {
+            if self.calls.members_with_open_fetch().count() >= FETCHES_MAX {
                 return;
             }
             let Some(id) = self.metadata_cache.pop_next_to_fetch() else { return };
@@ -111,9 +111,10 @@ impl Swim {
                 continue;
             }
             let entry = self.table.entry(index);
-            let purpose = Purpose::Metadata(Fetch { owner: id, epoch: entry.epoch, boot: entry.boot });
+            let purpose =
+                Purpose::Metadata(MetadataFetch { owner: id, epoch: entry.epoch, boot: entry.boot });
             // Only one fetch per owner is open at a time, so that the owner's answers arrive in order.
-            let has_open_fetch = self.calls.metadata_fetch_owners().any(|owner| owner == id);
+            let has_open_fetch = self.calls.members_with_open_fetch().any(|owner| owner == id);
             if has_open_fetch {
                 self.schedule_metadata_fetch(id);
                 continue;
@@ -136,14 +137,14 @@ impl Swim {
     }
 
     /// Stores metadata that was fetched from its owner, and starts the next fetch.
-    pub(super) fn handle_metadata(&mut self, fetch: Fetch, version: u32, bytes: Vec<u8>) {
+    pub(super) fn handle_metadata_answer(&mut self, fetch: MetadataFetch, version: u32, bytes: Vec<u8>) {
         let owner = fetch.owner;
         let Some(index) = self.table.find(owner) else { return };
         let record = self.table.record(index);
         let hash = hash_metadata(&bytes);
         let matches_record = record.metadata_version == version && record.metadata_hash == hash;
         let is_newer_than_cached =
-            record.boot == fetch.boot && version > self.metadata_cache.version(owner, record.boot);
+            record.boot == fetch.boot && version > self.metadata_cache.cached_version(owner, record.boot);
         if (matches_record || is_newer_than_cached) && bytes.len() <= METADATA_MAX {
             let cached = CachedMetadata { bytes, hash, boot: record.boot, version };
             self.metadata_cache.by_member.insert(owner, cached);
@@ -155,8 +156,8 @@ impl Swim {
         } else if record_predates_fetch && version <= record.metadata_version {
             // The owner's answer must match the record or be newer. It is neither, so a member that forwarded the record
             // has altered it. The owner refutes an accusation, and so publishes its record again.
-            self.queue_accusation(owner, record.epoch);
+            self.queue_accusation_to_accused(owner, record.epoch);
         }
-        self.fetch_metadata();
+        self.start_metadata_fetches();
     }
 }

@@ -86,8 +86,8 @@ use serde::{Deserialize, Serialize};
 use self::gossip::BroadcastQueue;
 use self::outbox::Outbox;
 use self::state::{
-    Calls, Effect, Healing, Joining, LeaveState, LocalMember, MassSuspicion, MetadataCache, Probing,
-    RateLimit, Relays, RollCall, Sender, Suspicions, Syncing, Tombstones,
+    Calls, ChangedTimers, Healing, Joining, LeaveState, LocalMember, MassSuspicion, MetadataCache, Probing,
+    RateLimit, Relays, RollCall, SendState, Suspicions, Syncing, Tombstones,
 };
 use self::table::{MemberIndex, Table};
 use crate::base::id::NodeId;
@@ -148,7 +148,7 @@ pub struct Swim {
     /// The gossip queue.
     broadcasts: BroadcastQueue,
     /// The gossip timer, and the buffers for outgoing datagrams.
-    sender: Sender,
+    sender: SendState,
     /// The state of this member itself, including the record that it publishes.
     own: LocalMember,
     probing: Probing,
@@ -226,7 +226,7 @@ impl Swim {
             lifecycle,
             table: Table::new(own.record()),
             broadcasts: BroadcastQueue::default(),
-            sender: Sender::new(now),
+            sender: SendState::new(now),
             suspicions: Suspicions::new(config.timing.period),
             mass_suspicion: MassSuspicion::default(),
             probing: Probing::new(first_probe_at),
@@ -312,7 +312,7 @@ impl Swim {
     /// This is the local health multiplier of Lifeguard §4.1, which memberlist calls awareness.
     #[must_use]
     pub fn health(&self) -> u32 {
-        self.probing.awareness()
+        self.probing.health_score()
     }
 
     /// Returns the number of queued membership updates.
@@ -399,7 +399,7 @@ impl Swim {
         saturating_u32(Duration::from_nanos(self.now.as_nanos()).as_secs())
     }
 
-    fn period(&self) -> Duration {
+    fn protocol_period(&self) -> Duration {
         self.config.timing.period
     }
 
@@ -423,7 +423,7 @@ impl Swim {
         let Some(deadline) = self.next_deadline else { return };
         // Lateness up to the previous step was already checked in that step, so it does not count again.
         let lateness = now.saturating_since(deadline.max(previous_step_at));
-        let stall_threshold = (self.period() / 2).max(STALL_MIN);
+        let stall_threshold = (self.protocol_period() / 2).max(STALL_LATENESS_MIN);
         if lateness > stall_threshold {
             self.recover_from_stall(lateness);
         }
@@ -440,8 +440,8 @@ impl Swim {
         self.mass_suspicion.postpone_deadline(stall_duration);
         self.syncing.postpone_deadlines(stall_duration);
         self.relays.clear();
-        self.roll_call.postpone(self.now + self.period());
-        self.raise_awareness(STALL_PENALTY);
+        self.roll_call.postpone(self.now + self.protocol_period());
+        self.raise_health_score(STALL_PENALTY);
         self.other_timers_due = self.compute_other_timers_due();
     }
 
@@ -456,7 +456,7 @@ impl Swim {
 
     /// Updates the deadline after a step that changed nothing but the probe.
     ///
-    /// This is the fast path of [`Swim::finish_step`] for a [quiet](Swim::is_quiet) member, whose steps would otherwise
+    /// This is the fast path of [`Swim::finish_step`] for a [quiet](Swim::is_gossip_idle) member, whose steps would otherwise
     /// spend most of their time checking the other timers.
     fn finish_probe_step(&mut self) {
         debug_assert_eq!(
@@ -474,7 +474,7 @@ impl Swim {
     }
 
     /// Checks that no updates are queued and no suspicion or roll call is in progress.
-    fn is_quiet(&self) -> bool {
+    fn is_gossip_idle(&self) -> bool {
         self.broadcasts.is_empty() && self.suspicions.is_empty() && self.roll_call.deadline().is_none()
     }
 
@@ -513,8 +513,8 @@ impl Machine for Swim {
         }
         match input {
             Input::Datagram { from, via, bytes } => {
-                let effect = self.receive(from, via, bytes);
-                if effect == Effect::ProbeOnly {
+                let effect = self.handle_datagram(from, via, bytes);
+                if effect == ChangedTimers::ProbeOnly {
                     self.finish_probe_step();
                     return;
                 }
@@ -536,10 +536,10 @@ impl Machine for Swim {
         if self.has_stopped() {
             return;
         }
-        let was_quiet = self.is_quiet();
+        let was_quiet = self.is_gossip_idle();
         self.probe_if_due();
         let is_other_timer_due = self.other_timers_due.is_some_and(|due| due <= now);
-        if was_quiet && self.is_quiet() && !is_other_timer_due {
+        if was_quiet && self.is_gossip_idle() && !is_other_timer_due {
             self.finish_probe_step();
             return;
         }
@@ -548,7 +548,7 @@ impl Machine for Swim {
         self.nack_and_expire_relays();
         self.gossip_if_due();
         self.heal_if_due();
-        self.join_if_due();
+        self.retry_join_if_due();
         self.leave_round_if_due();
         self.expire_tombstones();
         self.finish_step();
@@ -576,7 +576,7 @@ impl fmt::Debug for Swim {
 const TIMER_DELAY_MIN: Duration = Duration::from_nanos(1);
 
 /// Lateness of a timer that never counts as a stall, however short the period is. It allows for scheduling jitter.
-const STALL_MIN: Duration = Duration::from_millis(50);
+const STALL_LATENESS_MIN: Duration = Duration::from_millis(50);
 
 /// Amount by which a stall raises (worsens) the health score.
 const STALL_PENALTY: u32 = 2;

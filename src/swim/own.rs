@@ -30,7 +30,7 @@ use super::config::{Config, IdConflictPolicy};
 use super::epoch::Epoch;
 use super::member::{NO_METADATA_VERSION, Record, State, is_same_address};
 use super::message::{Body, Kind, METADATA_MAX, NO_SEQUENCE, hash_metadata};
-use super::send::FirstItem;
+use super::send::ExtraUpdate;
 use super::state::{DuplicateProcess, LocalMember, Purpose, RelativeStart};
 use super::table::MemberIndex;
 use super::{Event, Lifecycle, Question, Swim, Target};
@@ -116,7 +116,7 @@ impl Swim {
         }
         self.stats.refutations += 1;
         self.raise_epoch_above(accused_epoch);
-        self.raise_awareness(ACCUSATION_PENALTY);
+        self.raise_health_score(ACCUSATION_PENALTY);
         if let Some(forwarder) = reply_to {
             self.send_own_record(forwarder);
         }
@@ -132,8 +132,10 @@ impl Swim {
     /// Sends the current record in answer to an accusation with an older epoch, at most once per protocol period.
     fn answer_stale_accusation(&mut self, reply_to: Option<Target>) {
         self.stats.stale_accusations += 1;
-        let is_due =
-            self.own.stale_accusation_answered_at.is_none_or(|last_at| self.now >= last_at + self.period());
+        let is_due = self
+            .own
+            .stale_accusation_answered_at
+            .is_none_or(|last_at| self.now >= last_at + self.protocol_period());
         if is_due && let Some(to) = reply_to {
             self.own.stale_accusation_answered_at = Some(self.now);
             self.send_own_record(to);
@@ -142,7 +144,7 @@ impl Swim {
 
     /// Sends a gossip message whose first item is this member's record.
     pub(super) fn send_own_record(&mut self, to: Target) {
-        self.send(to, Kind::Gossip, Body::Empty, NO_SEQUENCE, FirstItem::OwnRecord);
+        self.send(to, Kind::Gossip, Body::Empty, NO_SEQUENCE, ExtraUpdate::OwnRecord);
     }
 
     /// Announces this member with an epoch above both its own and `epoch`.
@@ -289,7 +291,7 @@ impl Swim {
     /// Reports that two processes share `id`, which may be that of any member. Emits at most one event per period.
     pub(super) fn report_id_conflict(&mut self, id: NodeId) {
         self.stats.id_conflicts += 1;
-        if self.own.conflict_reported_at.is_none_or(|last_at| self.now >= last_at + self.period()) {
+        if self.own.conflict_reported_at.is_none_or(|last_at| self.now >= last_at + self.protocol_period()) {
             self.own.conflict_reported_at = Some(self.now);
             self.emit(Event::IdConflict(id));
         }

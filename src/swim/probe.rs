@@ -24,7 +24,7 @@ use core::time::Duration;
 
 use super::member::State;
 use super::message::{Body, Kind};
-use super::send::FirstItem;
+use super::send::ExtraUpdate;
 use super::state::{Cause, Probe, Probing, Purpose, RECENT_SENDERS_MAX, RecentSender, RoundTrip};
 use super::{Epoch, Event, Question, Swim, Target};
 use crate::base::id::NodeId;
@@ -32,14 +32,14 @@ use crate::base::primitives::{saturating_u32, saturating_u64, to_usize};
 use crate::base::time::Instant;
 
 /// Maximum of the health score, for a very slow member.
-const AWARENESS_MAX: u32 = 7;
+const HEALTH_SCORE_MAX: u32 = 7;
 /// Minimum wait for an ack, however short recent round trips were.
 const ACK_TIMEOUT_MIN: Duration = Duration::from_millis(20);
 /// Maximum number of targets that are skipped because they sent something recently.
 const SKIPPED_TARGETS_MAX: usize = 4;
 
 /// The member that is chosen for a probe.
-struct ProbeTarget {
+struct ProbedMember {
     id: NodeId,
     /// Its incarnation number, extended by its start time.
     epoch: Epoch,
@@ -72,7 +72,7 @@ impl Probing {
         self.current.as_ref()?.indirect_probe_at
     }
 
-    pub(super) fn awareness(&self) -> u32 {
+    pub(super) fn health_score(&self) -> u32 {
         self.awareness
     }
 
@@ -83,7 +83,7 @@ impl Probing {
     }
 
     /// Records that a datagram has shown its sender to be alive, so that the sender needs no probe for a while.
-    pub(super) fn record_sender(&mut self, id: NodeId, now: Instant) {
+    pub(super) fn record_sender_alive(&mut self, id: NodeId, now: Instant) {
         self.recent_senders[self.next_sender_slot] = Some(RecentSender { id, received_at: now });
         self.next_sender_slot = (self.next_sender_slot + 1) % RECENT_SENDERS_MAX;
     }
@@ -127,29 +127,29 @@ impl Swim {
         if self.probing.next_probe_at <= now {
             self.begin_period();
         }
-        self.roll_call_if_due();
+        self.run_roll_call_round_if_due();
     }
 
     /// Ends the previous probe, runs the other work that is due once per period, and starts the next probe.
     fn begin_period(&mut self) {
         let now = self.now;
         self.fail_unanswered_probe();
-        let scaled_period = self.period().saturating_mul(self.probing.awareness + 1);
+        let scaled_period = self.protocol_period().saturating_mul(self.probing.awareness + 1);
         self.probing.next_probe_at = self.probing.next_probe_at + scaled_period;
         // Missed periods are skipped.
         if self.probing.next_probe_at <= now {
             self.probing.next_probe_at = now + scaled_period;
         }
         self.rate_limit.begin_period();
-        self.suspect_unrefuted();
+        self.suspect_unrefuting_members();
         self.sync_if_due();
         self.expire_calls();
-        self.fetch_metadata();
+        self.start_metadata_fetches();
         self.begin_probe();
     }
 
     fn begin_probe(&mut self) {
-        let Some(ProbeTarget { id, epoch, to }) = self.choose_target() else { return };
+        let Some(ProbedMember { id, epoch, to }) = self.choose_target() else { return };
         let sequence = self.probing.allocate_sequence();
         let deadline = self.probing.next_probe_at;
         let ack_timeout = self.probing.ack_timeout(self.config.timing.probe_timeout);
@@ -165,18 +165,18 @@ impl Swim {
             nack_count: 0,
         });
         self.stats.probes += 1;
-        self.send(to, Kind::Ping, Body::Empty, sequence, FirstItem::Nothing);
+        self.send(to, Kind::Ping, Body::Empty, sequence, ExtraUpdate::Nothing);
     }
 
     /// Returns the next member to probe. Up to [`SKIPPED_TARGETS_MAX`] are skipped if they have just sent a datagram.
-    fn choose_target(&mut self) -> Option<ProbeTarget> {
-        let recent_since = self.now - self.period() / 2;
+    fn choose_target(&mut self) -> Option<ProbedMember> {
+        let recent_since = self.now - self.protocol_period() / 2;
         // If all candidates are evidently alive, the last one is probed anyway.
         let mut chosen = None;
         for _ in 0..=SKIPPED_TARGETS_MAX {
             let index = self.table.next_to_probe(&mut self.rngs.probe)?;
             let entry = self.table.entry(index);
-            chosen = Some(ProbeTarget { id: entry.id(), epoch: entry.epoch, to: self.target_at(index) });
+            chosen = Some(ProbedMember { id: entry.id(), epoch: entry.epoch, to: self.target_at(index) });
             let is_evidently_alive =
                 entry.state == State::Alive && self.probing.has_received_from(entry.id(), recent_since);
             if !is_evidently_alive {
@@ -208,7 +208,7 @@ impl Swim {
             probe.helpers = helpers.iter().filter_map(|helper| helper.id).collect();
         }
         for helper in helpers {
-            self.send(helper, Kind::PingReq, body, sequence, FirstItem::Nothing);
+            self.send(helper, Kind::PingReq, body, sequence, ExtraUpdate::Nothing);
         }
         // `caution` enables the safeguards against false deaths. A *call* is a request on a stream.
         if self.config.caution.stream_ping {
@@ -223,7 +223,7 @@ impl Swim {
         let is_match = |probe: &mut Probe| probe.sequence == sequence && probe.id == source;
         if let Some(probe) = self.probing.current.take_if(is_match) {
             self.probing.record_round_trip(self.now.saturating_since(probe.started_at));
-            self.lower_awareness();
+            self.lower_health_score();
             return true;
         }
         let was_forwarded = self.handle_relay_ack(source, sequence);
@@ -241,7 +241,7 @@ impl Swim {
         if self.probing.current.take_if(is_match).is_some() {
             self.stats.probes_saved += 1;
             self.emit(Event::LinkDegraded(target));
-            self.lower_awareness();
+            self.lower_health_score();
         }
     }
 
@@ -250,7 +250,7 @@ impl Swim {
         let is_match = |probe: &mut Probe| probe.sequence == sequence && probe.id == from;
         if self.probing.current.take_if(is_match).is_some() {
             self.stats.probes_saved += 1;
-            self.lower_awareness();
+            self.lower_health_score();
             self.roll_call.record_stream_only_answer();
         }
     }
@@ -296,7 +296,7 @@ impl Swim {
         // Each helper that has not even sent a nack suggests that this member is slow (Lifeguard §4.1). Without
         // helpers, the failed probe itself counts once.
         let penalty = if helper_count == 0 { 1 } else { helper_count.saturating_sub(probe.nack_count) };
-        self.raise_awareness(penalty);
+        self.raise_health_score(penalty);
         if probe.nack_count < helper_count {
             self.begin_roll_call();
         }
@@ -308,22 +308,22 @@ impl Swim {
         if self.probing.current.take().is_some() {
             self.stats.probes_voided += 1;
         }
-        self.probing.next_probe_at = self.now + self.period();
+        self.probing.next_probe_at = self.now + self.protocol_period();
     }
 
     /// Raises the health score, because this member seems to be slow.
-    pub(super) fn raise_awareness(&mut self, penalty: u32) {
+    pub(super) fn raise_health_score(&mut self, penalty: u32) {
         let is_local_health_enabled = self.config.caution.awareness;
         if is_local_health_enabled {
-            self.set_awareness((self.probing.awareness + penalty).min(AWARENESS_MAX));
+            self.set_health_score((self.probing.awareness + penalty).min(HEALTH_SCORE_MAX));
         }
     }
 
-    fn lower_awareness(&mut self) {
-        self.set_awareness(self.probing.awareness.saturating_sub(1));
+    fn lower_health_score(&mut self) {
+        self.set_health_score(self.probing.awareness.saturating_sub(1));
     }
 
-    fn set_awareness(&mut self, health_score: u32) {
+    fn set_health_score(&mut self, health_score: u32) {
         if health_score != self.probing.awareness {
             self.probing.awareness = health_score;
             self.emit(Event::HealthChanged(health_score));

@@ -8,8 +8,8 @@ use core::net::SocketAddr;
 
 use super::member::State;
 use super::message::{Body, Datagram, Header, Kind, MAJOR_VERSION, Malformed, NO_SEQUENCE, Update};
-use super::send::FirstItem;
-use super::state::{Effect, PEER_CLASSES, RateLimit};
+use super::send::ExtraUpdate;
+use super::state::{ChangedTimers, PEER_CLASSES, RateLimit};
 use super::{Event, Swim, Target};
 use crate::base::id::NodeId;
 use crate::base::primitives::to_usize;
@@ -35,7 +35,7 @@ impl RateLimit {
     }
 
     /// Charges `cost` to the class of `peer`, even above the limit. Returns whether the class is within the limit.
-    pub(super) fn try_spend(&mut self, peer: NodeId, cost: u16) -> bool {
+    pub(super) fn charge(&mut self, peer: NodeId, cost: u16) -> bool {
         // The mask makes the ID fit into a `usize` on every platform.
         let class = to_usize(peer.value() & 0xffff) % PEER_CLASSES;
         self.cost_by_class[class] = self.cost_by_class[class].saturating_add(cost);
@@ -45,24 +45,24 @@ impl RateLimit {
 
 impl Swim {
     /// Processes a datagram, and keeps its buffer for reuse. Returns which timers it may have changed.
-    pub(super) fn receive(
+    pub(super) fn handle_datagram(
         &mut self,
         sender_id: NodeId,
         source_address: SocketAddr,
         bytes: Vec<u8>,
-    ) -> Effect {
-        let is_within_rate_limit = self.rate_limit.try_spend(sender_id, DATAGRAM_COST);
+    ) -> ChangedTimers {
+        let is_within_rate_limit = self.rate_limit.charge(sender_id, DATAGRAM_COST);
         let changed_timers = if is_within_rate_limit {
             match parse(&bytes) {
-                Ok(datagram) => self.accept(sender_id, source_address, &datagram),
+                Ok(datagram) => self.handle_parsed_datagram(sender_id, source_address, &datagram),
                 Err(malformed) => {
                     self.reject_malformed(sender_id, source_address, malformed);
-                    Effect::Any
+                    ChangedTimers::Any
                 }
             }
         } else {
             self.stats.flooding += 1;
-            Effect::Any
+            ChangedTimers::Any
         };
         self.sender.recycle_buffer(bytes);
         changed_timers
@@ -80,13 +80,15 @@ impl Swim {
         }
         let versions = Body::Versions { min: MAJOR_VERSION, max: MAJOR_VERSION };
         let reply_to = Target { id: Some(sender_id), address: source_address };
-        self.send(reply_to, Kind::VersionMismatch, versions, NO_SEQUENCE, FirstItem::Nothing);
+        self.send(reply_to, Kind::VersionMismatch, versions, NO_SEQUENCE, ExtraUpdate::Nothing);
     }
 
     /// Reports an incompatible version to the application, at most once per period. Returns whether it did.
     fn report_version_mismatch(&mut self, peer: NodeId) -> bool {
-        let is_due =
-            self.rate_limit.mismatch_reported_at.is_none_or(|last_at| self.now >= last_at + self.period());
+        let is_due = self
+            .rate_limit
+            .mismatch_reported_at
+            .is_none_or(|last_at| self.now >= last_at + self.protocol_period());
         if is_due {
             self.rate_limit.mismatch_reported_at = Some(self.now);
             self.emit(Event::VersionMismatch(peer));
@@ -95,15 +97,20 @@ impl Swim {
     }
 
     /// Checks the cluster, the sender and the destination of a parsed datagram, then applies and answers it.
-    fn accept(&mut self, sender_id: NodeId, source_address: SocketAddr, datagram: &Datagram<'_>) -> Effect {
+    fn handle_parsed_datagram(
+        &mut self,
+        sender_id: NodeId,
+        source_address: SocketAddr,
+        datagram: &Datagram<'_>,
+    ) -> ChangedTimers {
         let header = &datagram.header;
-        if header.cluster != self.cluster_tag {
+        if header.cluster_tag != self.cluster_tag {
             self.stats.foreign += 1;
-            return Effect::Any;
+            return ChangedTimers::Any;
         }
         if header.source != sender_id {
             self.stats.forged += 1;
-            return Effect::Any;
+            return ChangedTimers::Any;
         }
         if sender_id == self.id() {
             // A datagram of this process may come back to it. Another boot number proves that a second process has this
@@ -111,7 +118,7 @@ impl Swim {
             if header.source_boot != self.own.record().boot {
                 self.handle_id_conflict(header.source_epoch, header.source_boot);
             }
-            return Effect::Any;
+            return ChangedTimers::Any;
         }
         let reply_to = Target { id: Some(sender_id), address: source_address };
         let is_for_other_member = header.destination.is_some_and(|destination| destination != self.id());
@@ -119,9 +126,9 @@ impl Swim {
             self.stats.misdirected += 1;
             // Answering a `WrongNode` in kind could loop forever.
             if header.kind != Kind::WrongNode {
-                self.send(reply_to, Kind::WrongNode, Body::Empty, header.sequence, FirstItem::OwnRecord);
+                self.send(reply_to, Kind::WrongNode, Body::Empty, header.sequence, ExtraUpdate::OwnRecord);
             }
-            return Effect::Any;
+            return ChangedTimers::Any;
         }
         self.stats.received[header.kind.number()] += 1;
         self.grant_grace_period_if_suspect(sender_id);
@@ -133,14 +140,14 @@ impl Swim {
         self.observe_sender(header);
         let is_steady_state = datagram.has_no_updates()
             && header.membership_hash == self.table.membership_hash()
-            && self.is_quiet();
+            && self.is_gossip_idle();
         let is_probe_ack = self.answer_datagram(header, datagram.body, reply_to);
         self.compare_membership_hash(header, reply_to);
         // In the steady state, a ping or the ack to a probe affects no timer except the probe's.
         if is_steady_state && (is_probe_ack || header.kind == Kind::Ping) {
-            Effect::ProbeOnly
+            ChangedTimers::ProbeOnly
         } else {
-            Effect::Any
+            ChangedTimers::Any
         }
     }
 
@@ -168,13 +175,13 @@ impl Swim {
         // not accessed. With thousands of members, that access would be most of the cost of a datagram.
         let are_tables_equal = header.membership_hash == self.table.membership_hash();
         if are_tables_equal && self.suspicions.is_empty() {
-            self.probing.record_sender(header.source, self.now);
+            self.probing.record_sender_alive(header.source, self.now);
             return;
         }
         let known_entry = self.table.find(header.source).map(|index| self.table.entry(index));
         match known_entry {
             Some(entry) if entry.epoch == header.source_epoch && entry.state == State::Alive => {
-                self.probing.record_sender(header.source, self.now);
+                self.probing.record_sender_alive(header.source, self.now);
             }
             // The datagram is stale, or its sender has not refuted an accusation yet.
             Some(entry) if entry.epoch >= header.source_epoch => {}
@@ -189,7 +196,7 @@ impl Swim {
     fn answer_datagram(&mut self, header: &Header, body: Body, reply_to: Target) -> bool {
         let sequence = header.sequence;
         match (header.kind, body) {
-            (Kind::Ping, _) => self.send(reply_to, Kind::Ack, Body::Empty, sequence, FirstItem::Nothing),
+            (Kind::Ping, _) => self.send(reply_to, Kind::Ack, Body::Empty, sequence, ExtraUpdate::Nothing),
             (Kind::Ack, _) => return self.handle_ack(header.source, sequence),
             (Kind::PingReq, Body::PingReq { target, nack_after_ms }) => {
                 self.handle_ping_req(reply_to, sequence, target, nack_after_ms);
@@ -201,7 +208,7 @@ impl Swim {
                 self.handle_nack(header.source, target, sequence)
             }
             (Kind::HealPing, _) => {
-                self.send(reply_to, Kind::HealAck, Body::Empty, sequence, FirstItem::OwnRecord)
+                self.send(reply_to, Kind::HealAck, Body::Empty, sequence, ExtraUpdate::OwnRecord)
             }
             (Kind::HealAck, _) => self.handle_heal_ack(header, reply_to),
             (Kind::WrongNode, _) => self.handle_wrong_node(reply_to, sequence),
@@ -221,5 +228,5 @@ fn parse(bytes: &[u8]) -> Result<Datagram<'_>, Malformed> {
     if bytes.len() > DATAGRAM_BYTES_MAX {
         return Err(Malformed::TooLong);
     }
-    Datagram::read(bytes)
+    Datagram::parse(bytes)
 }

@@ -8,7 +8,7 @@
 use core::time::Duration;
 
 use super::message::{Body, Kind};
-use super::send::FirstItem;
+use super::send::ExtraUpdate;
 use super::state::{Relay, Relays};
 use super::{Swim, Target};
 use crate::base::id::NodeId;
@@ -67,7 +67,7 @@ impl Swim {
         }
         let sequence = self.probing.allocate_sequence();
         let nack_delay = Duration::from_millis(u64::from(nack_after_ms)).max(NACK_DELAY_MIN);
-        let nack_delay_max = self.period().saturating_mul(NACK_DELAY_PERIODS_MAX);
+        let nack_delay_max = self.protocol_period().saturating_mul(NACK_DELAY_PERIODS_MAX);
         let nack_at = self.now + nack_delay.min(nack_delay_max);
         let expires_at = nack_at + ACK_WAIT_AFTER_NACK;
         let relay = Relay {
@@ -79,13 +79,13 @@ impl Swim {
             expires_at,
         };
         self.relays.pending.push_back(relay);
-        self.send(to, Kind::Ping, Body::Empty, sequence, FirstItem::Nothing);
+        self.send(to, Kind::Ping, Body::Empty, sequence, ExtraUpdate::Nothing);
     }
 
     fn refuse_ping_req(&mut self, requester: Target, requester_sequence: u32, target_id: NodeId) {
         self.stats.relays_refused += 1;
         let body = Body::PingReqResponse { target: target_id };
-        self.send(requester, Kind::Nack, body, requester_sequence, FirstItem::Nothing);
+        self.send(requester, Kind::Nack, body, requester_sequence, ExtraUpdate::Nothing);
     }
 
     /// Forwards an ack to the requester if it answers a relay. Returns whether it did.
@@ -94,7 +94,7 @@ impl Swim {
         let Some(position) = self.relays.pending.iter().position(is_match) else { return false };
         let relay = self.relays.pending.remove(position).expect("it was just found");
         let body = Body::PingReqResponse { target: relay.target };
-        self.send(relay.requester, Kind::ForwardedAck, body, relay.requester_sequence, FirstItem::Nothing);
+        self.send(relay.requester, Kind::ForwardedAck, body, relay.requester_sequence, ExtraUpdate::Nothing);
         true
     }
 
@@ -107,7 +107,7 @@ impl Swim {
                 let to = relay.requester;
                 let sequence = relay.requester_sequence;
                 let body = Body::PingReqResponse { target: relay.target };
-                self.send(to, Kind::Nack, body, sequence, FirstItem::Nothing);
+                self.send(to, Kind::Nack, body, sequence, ExtraUpdate::Nothing);
             }
         }
         self.relays.pending.retain(|relay| relay.expires_at > self.now);

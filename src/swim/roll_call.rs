@@ -22,8 +22,8 @@
 use super::Swim;
 use super::mass_suspicion::MASS_SUSPICION_THRESHOLD_MIN;
 use super::message::{Body, Kind, NO_SEQUENCE};
-use super::send::FirstItem;
-use super::state::{Pass, RollCall, Silence};
+use super::send::ExtraUpdate;
+use super::state::{RollCall, SilentMember, TablePass};
 use super::table::{MemberIndex, random_position};
 use crate::base::id::NodeId;
 use crate::base::primitives::saturating_u32;
@@ -107,7 +107,7 @@ impl Swim {
         while greatest_common_divisor(stride, index_bound) != 1 {
             stride += 1;
         }
-        self.roll_call.pass = Some(Pass {
+        self.roll_call.pass = Some(TablePass {
             position,
             stride,
             index_bound,
@@ -124,12 +124,12 @@ impl Swim {
     }
 
     /// Runs one round: pings or suspects the silent members whose turn it is, and calls the next batch.
-    pub(super) fn roll_call_if_due(&mut self) {
+    pub(super) fn run_roll_call_round_if_due(&mut self) {
         let is_due = self.roll_call.next_round_at.is_some_and(|due_at| due_at <= self.now);
         if !is_due {
             return;
         }
-        self.roll_call.next_round_at = Some(self.now + self.period());
+        self.roll_call.next_round_at = Some(self.now + self.protocol_period());
         self.roll_call.round += 1;
         // The set is split before the smallest possible key of the next round.
         let lowest_id = NodeId::new(1).expect("not zero");
@@ -147,7 +147,7 @@ impl Swim {
         for id in no_longer_pinged {
             self.roll_call.silent.remove(&id);
         }
-        self.ping_batch();
+        self.call_next_batch();
         let is_finished = self.roll_call.pass.is_none() && self.roll_call.silent.is_empty();
         if is_finished {
             self.roll_call = RollCall {
@@ -158,7 +158,7 @@ impl Swim {
     }
 
     /// Pings the next members of the pass. Ends the pass if enough members have answered, or all entries were read.
-    fn ping_batch(&mut self) {
+    fn call_next_batch(&mut self) {
         let Some(mut pass) = self.roll_call.pass.take() else { return };
         let has_half_answered = pass.answer_count * 2 >= pass.called_count;
         if pass.answer_count >= ANSWERS_NEEDED && has_half_answered {
@@ -174,12 +174,12 @@ impl Swim {
             }
             pass.position = (pass.position + pass.stride) % pass.index_bound;
             pass.remaining -= 1;
-            let Some(index) = self.table.live_at(pass.position) else { continue };
+            let Some(index) = self.table.live_peer_at(pass.position) else { continue };
             let entry = self.table.entry(index);
             if !self.roll_call.silent.contains_key(&entry.id()) {
                 let round = self.roll_call.round;
                 let silence =
-                    Silence { epoch: entry.epoch, first_round: round, ping_count: 0, due_round: round };
+                    SilentMember { epoch: entry.epoch, first_round: round, ping_count: 0, due_round: round };
                 self.ping_silent_member(index, silence);
                 pass.called_count += 1;
             }
@@ -190,10 +190,10 @@ impl Swim {
     }
 
     /// Pings a member, and schedules its next ping or its suspicion in case it does not answer.
-    fn ping_silent_member(&mut self, index: MemberIndex, mut silence: Silence) {
+    fn ping_silent_member(&mut self, index: MemberIndex, mut silence: SilentMember) {
         silence.ping_count += 1;
         // The pings are spread evenly over the first half of the timeout.
-        let timeout_rounds = self.roll_call.timeout.as_nanos() / self.period().as_nanos();
+        let timeout_rounds = self.roll_call.timeout.as_nanos() / self.protocol_period().as_nanos();
         let interval_count = u128::from(PINGS_BEFORE_SUSPICION - 1);
         let rounds_between_pings = timeout_rounds / 2 / interval_count;
         let delay_rounds = if silence.ping_count < PINGS_BEFORE_SUSPICION {
@@ -206,7 +206,7 @@ impl Swim {
         let id = self.table.entry(index).id();
         self.roll_call.silent.insert(id, silence);
         self.roll_call.by_due_round.insert((silence.due_round, id));
-        let no_extra_update = FirstItem::Nothing;
+        let no_extra_update = ExtraUpdate::Nothing;
         self.send(self.target_at(index), Kind::HealPing, Body::Empty, NO_SEQUENCE, no_extra_update);
     }
 
@@ -228,7 +228,7 @@ impl Swim {
         }
         self.suspect_on_own_evidence(id, silence.epoch);
         // The time for which the member has been silent counts toward its suspicion timeout.
-        let silent_for = self.period() * (self.roll_call.round - silence.first_round);
+        let silent_for = self.protocol_period() * (self.roll_call.round - silence.first_round);
         self.suspicions.cap_timeout(index, self.now + self.roll_call.timeout.saturating_sub(silent_for));
         false
     }

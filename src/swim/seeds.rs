@@ -130,7 +130,11 @@ impl Seed {
     }
 
     /// Returns up to [`CONTACTED_AT_ONCE_MAX`] random addresses at which no live member is known.
-    pub(super) fn sample_lost_addresses(&self, table: &Table, rng: &mut Stream) -> Vec<SocketAddr> {
+    pub(super) fn sample_addresses_without_live_member(
+        &self,
+        table: &Table,
+        rng: &mut Stream,
+    ) -> Vec<SocketAddr> {
         let lost_contacts = self.resolved_contacts().iter().filter(|contact| contact.is_lost(table));
         sample(lost_contacts.map(|contact| contact.address).collect(), CONTACTED_AT_ONCE_MAX, rng)
     }

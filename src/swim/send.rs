@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::member::State;
 use super::message::{Body, Header, Kind, NO_SEQUENCE, Update, Writer};
-use super::state::Sender;
+use super::state::SendState;
 use super::table::{MemberIndex, Table, random_position};
 use super::{Epoch, Event, Lifecycle, Output, Swim, TIMER_DELAY_MIN, Target, random_delay};
 use crate::base::id::NodeId;
@@ -32,7 +32,7 @@ const FANOUT_MAX: usize = 8;
 
 /// Update that the caller of [`Swim::send`] puts into a datagram, ahead of the queued updates.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) enum FirstItem {
+pub(super) enum ExtraUpdate {
     /// The caller adds no update.
     Nothing,
     /// This member's own record, even if it is not queued.
@@ -41,9 +41,9 @@ pub(super) enum FirstItem {
     Accusation(Epoch),
 }
 
-impl Sender {
-    pub(super) fn new(now: Instant) -> Sender {
-        Sender {
+impl SendState {
+    pub(super) fn new(now: Instant) -> SendState {
+        SendState {
             next_gossip_at: None,
             last_gossip_at: Instant::ORIGIN,
             settled_since: Some(now),
@@ -75,13 +75,15 @@ impl Sender {
 
 impl Swim {
     /// Checks that no updates have been queued for two periods.
-    pub(super) fn is_settled(&self) -> bool {
-        self.sender.settled_since.is_some_and(|since| self.now >= since + self.period().saturating_mul(2))
+    pub(super) fn is_gossip_settled(&self) -> bool {
+        self.sender
+            .settled_since
+            .is_some_and(|since| self.now >= since + self.protocol_period().saturating_mul(2))
     }
 
     /// Checks that the queue has been too long for half a period.
     pub(super) fn has_lasting_backlog(&self) -> bool {
-        self.sender.backlogged_since.is_some_and(|since| self.now >= since + self.period() / 2)
+        self.sender.backlogged_since.is_some_and(|since| self.now >= since + self.protocol_period() / 2)
     }
 
     /// Returns the destination for messages to a member, if its address is known.
@@ -101,16 +103,16 @@ impl Swim {
         kind: Kind,
         body: Body,
         sequence: u32,
-        extra_update: FirstItem,
+        extra_update: ExtraUpdate,
     ) {
         let header = self.header(to.id, kind, sequence);
         let recycled_buffer = self.sender.last_buffer.take().or_else(|| self.sender.spare_buffers.pop());
         let buffer = recycled_buffer.unwrap_or_else(|| Vec::with_capacity(self.config.datagram_max));
         let mut writer = Writer::begin(buffer, self.config.datagram_max, &header, body);
         if let Some(accusation) = self.accusation_against(to.id, extra_update, kind) {
-            writer.push(&accusation);
+            writer.try_push(&accusation);
         }
-        if extra_update == FirstItem::OwnRecord || !self.broadcasts.is_empty() {
+        if extra_update == ExtraUpdate::OwnRecord || !self.broadcasts.is_empty() {
             self.append_updates(&mut writer, to.id, kind, extra_update);
         }
         let bytes = writer.finish();
@@ -125,16 +127,16 @@ impl Swim {
         writer: &mut Writer,
         receiver: Option<NodeId>,
         kind: Kind,
-        extra_update: FirstItem,
+        extra_update: ExtraUpdate,
     ) {
         // `chosen` collects the members whose updates are in the datagram. Its allocation is reused.
         let mut chosen = core::mem::take(&mut self.sender.chosen);
-        if extra_update == FirstItem::OwnRecord || self.broadcasts.is_queued(MemberIndex::OWN) {
-            writer.push(&self.own_update());
+        if extra_update == ExtraUpdate::OwnRecord || self.broadcasts.is_queued(MemberIndex::OWN) {
+            writer.try_push(&self.own_update());
             chosen.push(MemberIndex::OWN);
         }
         // This member's own update was written above. `push` declines an update that does not fit.
-        let try_write = |index| index != MemberIndex::OWN && writer.push(&self.update_of(index));
+        let try_write = |index| index != MemberIndex::OWN && writer.try_push(&self.update_of(index));
         self.broadcasts.select_updates(&mut chosen, try_write);
         if !chosen.is_empty() && self.counts_as_transmission(receiver, kind) {
             let transmissions_max = self.config.timing.transmissions_max(self.table.cluster_size());
@@ -159,9 +161,9 @@ impl Swim {
     fn header(&self, destination: Option<NodeId>, kind: Kind, sequence: u32) -> Header {
         let own_record = self.own.record();
         Header {
-            cluster: self.cluster_tag,
+            cluster_tag: self.cluster_tag,
             kind,
-            is_settled: self.is_settled(),
+            is_settled: self.is_gossip_settled(),
             has_lasting_backlog: self.has_lasting_backlog(),
             source: own_record.id,
             source_epoch: own_record.epoch,
@@ -178,12 +180,12 @@ impl Swim {
     fn accusation_against(
         &self,
         receiver: Option<NodeId>,
-        extra_update: FirstItem,
+        extra_update: ExtraUpdate,
         kind: Kind,
     ) -> Option<Update<'static>> {
         let id = receiver?;
         let accuser = self.config.id;
-        if let FirstItem::Accusation(epoch) = extra_update {
+        if let ExtraUpdate::Accusation(epoch) = extra_update {
             return Some(Update::Suspect { id, epoch, accuser });
         }
         // This saves the lookup while all members are alive.
@@ -281,7 +283,7 @@ impl Swim {
             let includes_recently_dead = datagram_number == 0;
             // The same member may be drawn twice. That is rare, and costs one datagram.
             if let Some(to) = self.random_gossip_target(includes_recently_dead) {
-                self.send(to, Kind::Gossip, Body::Empty, NO_SEQUENCE, FirstItem::Nothing);
+                self.send(to, Kind::Gossip, Body::Empty, NO_SEQUENCE, ExtraUpdate::Nothing);
             }
         }
     }

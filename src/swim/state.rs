@@ -236,11 +236,11 @@ pub(super) struct RollCall {
     /// Maximum suspicion timeout when the roll call began.
     pub(super) timeout: Duration,
     /// Progress through the table; `None` once no further members are called. Those in `silent` are still pinged, or suspected.
-    pub(super) pass: Option<Pass>,
+    pub(super) pass: Option<TablePass>,
     /// Whether a probe has succeeded only over a stream, and no datagram has arrived since. Silence then proves nothing.
     pub(super) are_datagrams_blocked: bool,
     /// Members that were called and have not answered.
-    pub(super) silent: SortedMap<NodeId, Silence>,
+    pub(super) silent: SortedMap<NodeId, SilentMember>,
     /// The members in `silent`, ordered by the round of their next ping or their suspicion.
     pub(super) by_due_round: BTreeSet<(u32, NodeId)>,
 }
@@ -249,7 +249,7 @@ pub(super) struct RollCall {
 ///
 /// It has a random start and stride, because neighbors in the table joined together, and often fail together.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-pub(super) struct Pass {
+pub(super) struct TablePass {
     /// Position of the entry that was read last.
     pub(super) position: usize,
     /// Distance between two positions. It is coprime to `index_bound`, so the pass visits each entry once.
@@ -266,7 +266,7 @@ pub(super) struct Pass {
 
 /// A member that has not answered the pings of a roll call.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-pub(super) struct Silence {
+pub(super) struct SilentMember {
     /// Epoch of the member at the first ping. A higher one shows that it was alive later.
     pub(super) epoch: Epoch,
     /// Round of the first ping.
@@ -300,7 +300,7 @@ pub(super) struct RecentDeath {
 
 /// State of the sending side: the gossip timer, the load of the update queue, and reusable buffers.
 #[derive(Clone, Deserialize, Serialize)]
-pub(super) struct Sender {
+pub(super) struct SendState {
     /// `None` while there is nothing to send.
     pub(super) next_gossip_at: Option<Instant>,
     pub(super) last_gossip_at: Instant,
@@ -330,7 +330,7 @@ pub(super) struct RateLimit {
 
 /// The timers that a received datagram may have changed.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Effect {
+pub(super) enum ChangedTimers {
     /// Only the timers of the probe.
     ProbeOnly,
     /// Any timer.
@@ -364,7 +364,7 @@ pub(super) enum Purpose {
     Digest,
     /// Second step of a sync: exchanges the records that differ.
     Exchange,
-    Metadata(Fetch),
+    Metadata(MetadataFetch),
     /// Checks whether another process with this member's ID, and with this epoch and boot number, runs at an address.
     DuplicateProcess {
         epoch: Epoch,
@@ -374,7 +374,7 @@ pub(super) enum Purpose {
 
 /// A request for the metadata of the member `owner`, with that member's epoch and boot number at the time of sending.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) struct Fetch {
+pub(super) struct MetadataFetch {
     pub(super) owner: NodeId,
     pub(super) epoch: Epoch,
     pub(super) boot: u32,
@@ -401,7 +401,7 @@ pub(super) struct Syncing {
     /// Live members that are yet to be notified of an accusation against them, each with the accused epoch.
     pub(super) accused: VecDeque<(NodeId, Epoch)>,
     /// Accused members that were notified, in the order of their deadlines.
-    pub(super) notified: VecDeque<Notice>,
+    pub(super) notified: VecDeque<NotifiedMember>,
 }
 
 /// A peer with which a sync has failed.
@@ -413,7 +413,7 @@ pub(super) struct FailedSync {
 
 /// A member that was notified of an accusation, and can refute it until `deadline`.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(super) struct Notice {
+pub(super) struct NotifiedMember {
     pub(super) deadline: Instant,
     pub(super) id: NodeId,
     pub(super) epoch: Epoch,

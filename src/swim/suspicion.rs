@@ -358,7 +358,7 @@ impl Suspicions {
 
     /// Keeps the suspects that failed a probe from timing out before `until`, the end of a mass suspicion. Each gets
     /// another final notice.
-    pub(super) fn hold_until(&mut self, until: Instant) {
+    pub(super) fn hold_for_mass_suspicion(&mut self, until: Instant) {
         self.modify_all(|suspicion| {
             let has_failed_probe = suspicion.cause == Cause::Silence;
             if has_failed_probe {
@@ -398,7 +398,7 @@ impl Swim {
         }
         let is_mass_suspicion = self.extend_mass_suspicion_on_answer();
         if !is_mass_suspicion {
-            self.suspicions.grant_grace_period(self.now + self.period());
+            self.suspicions.grant_grace_period(self.now + self.protocol_period());
         }
     }
 
@@ -480,12 +480,12 @@ mod tests {
     fn held_suspicion_is_not_shortened() {
         let index = MemberIndex::OWN;
         let mut suspicions = accused(Cause::Silence);
-        suspicions.hold_until(at(50));
+        suspicions.hold_for_mass_suspicion(at(50));
         assert!(suspicions.confirm(index, node(2)) && suspicions.confirm(index, node(3)));
         assert!(suspicions.shorten_on_dead_claim(index, at(9)));
         assert_eq!(suspicions.pop_due_action(at(49)), Some(DueAction::Notify(index)));
         assert_eq!(suspicions.deadline(), Some(at(50)));
-        suspicions.hold_until(at(60));
+        suspicions.hold_for_mass_suspicion(at(60));
         assert_eq!(suspicions.pop_due_action(at(59)), Some(DueAction::Notify(index)), "it is told again");
     }
 
@@ -539,7 +539,7 @@ mod tests {
     #[test]
     fn mass_suspicion_does_not_hold_leaving_member() {
         let mut suspicions = accused(Cause::ReportedLeft);
-        suspicions.hold_until(at(50));
+        suspicions.hold_for_mass_suspicion(at(50));
         assert_eq!(suspicions.pop_due_action(at(47)), Some(DueAction::Notify(MemberIndex::OWN)));
         assert_eq!(
             suspicions.pop_due_action(at(48)),

@@ -37,8 +37,8 @@ use serde::{Deserialize, Serialize};
 
 use super::member::State;
 use super::message::{Body, Header, Kind, NO_SEQUENCE};
-use super::send::FirstItem;
-use super::state::{FailedSync, Notice, Purpose, Syncing};
+use super::send::ExtraUpdate;
+use super::state::{FailedSync, NotifiedMember, Purpose, Syncing};
 use super::table::{BUCKET_COUNT, MemberIndex, NO_RECORD_HASH};
 use super::{Answer, Card, Epoch, Event, Known, Lifecycle, Question, Swim, Target};
 use crate::base::id::NodeId;
@@ -120,7 +120,7 @@ impl Swim {
         self.syncing.has_disagreed = true;
         self.syncing.consecutive_matches = 0;
         // Gossip will not repair the difference if it has nothing left to send (it is *settled*), or cannot keep up.
-        let is_gossip_settled = self.is_settled() && header.is_settled;
+        let is_gossip_settled = self.is_gossip_settled() && header.is_settled;
         let is_gossip_backlogged = self.has_lasting_backlog() || header.has_lasting_backlog;
         let needs_sync = is_gossip_settled || is_gossip_backlogged || self.syncing.is_incomplete;
         if needs_sync && self.may_sync_with(peer) {
@@ -178,7 +178,7 @@ impl Swim {
             self.stats.syncs += 1;
             self.syncing.in_progress.push(peer);
             self.syncing.is_incomplete = false;
-            self.syncing.not_before = self.now + self.period() / 2;
+            self.syncing.not_before = self.now + self.protocol_period() / 2;
         }
     }
 
@@ -197,7 +197,7 @@ impl Swim {
         if self.syncing.failed.len() == FAILED_SYNCS_MAX {
             self.syncing.failed.pop_front();
         }
-        let backoff_until = self.now + self.period().saturating_mul(BACKOFF_PERIODS);
+        let backoff_until = self.now + self.protocol_period().saturating_mul(BACKOFF_PERIODS);
         self.syncing.failed.push_back(FailedSync { backoff_until, peer });
     }
 
@@ -299,7 +299,7 @@ impl Swim {
         if do_records_conflict && local_state.is_live() && remote.state.is_live() {
             // Only the member itself knows which record is correct. An accusation makes it publish that record with a
             // new epoch.
-            self.queue_accusation(remote.id, local_epoch);
+            self.queue_accusation_to_accused(remote.id, local_epoch);
             return EntryDiff::NoAction;
         }
         if remote.state == State::Left && peer.id == Some(remote.id) {
@@ -317,7 +317,7 @@ impl Swim {
             (true, true) if remote.epoch < local_epoch => EntryDiff::LocalIsNewer(index),
             // Only the peer considers it dead.
             (true, false) if remote.epoch >= local_epoch => {
-                self.queue_accusation(remote.id, remote.epoch);
+                self.queue_accusation_to_accused(remote.id, remote.epoch);
                 EntryDiff::NoAction
             }
             (true, false) => EntryDiff::LocalIsNewer(index),
@@ -351,7 +351,7 @@ impl Swim {
     }
 
     /// Completes a sync: applies the records and accusations in the peer's answer.
-    pub(super) fn handle_exchanged(
+    pub(super) fn handle_exchange_answer(
         &mut self,
         peer: Target,
         cards: Vec<Card>,
@@ -380,14 +380,14 @@ impl Swim {
 
     fn queue_accusations(&mut self, accusations: Vec<(NodeId, Epoch)>) {
         for (id, epoch) in accusations.into_iter().take(RECEIVED_ENTRIES_MAX) {
-            self.queue_accusation(id, epoch);
+            self.queue_accusation_to_accused(id, epoch);
         }
     }
 
     /// Queues an accusation at `epoch` to be sent to the member `id`, which refutes it by publishing a higher epoch.
     ///
     /// An outdated accusation is dropped, and one against this member is refuted at once.
-    pub(super) fn queue_accusation(&mut self, id: NodeId, epoch: Epoch) {
+    pub(super) fn queue_accusation_to_accused(&mut self, id: NodeId, epoch: Epoch) {
         if id == self.config.id {
             let accuser_id = None;
             let reply_to = None;
@@ -420,20 +420,20 @@ impl Swim {
             }
             let to = self.target_at(index);
             self.stats.accusations_passed_on += 1;
-            self.send(to, Kind::Gossip, Body::Empty, NO_SEQUENCE, FirstItem::Accusation(epoch));
-            let deadline = self.now + self.period().saturating_mul(REFUTATION_PERIODS);
-            self.syncing.notified.push_back(Notice { deadline, id, epoch });
+            self.send(to, Kind::Gossip, Body::Empty, NO_SEQUENCE, ExtraUpdate::Accusation(epoch));
+            let deadline = self.now + self.protocol_period().saturating_mul(REFUTATION_PERIODS);
+            self.syncing.notified.push_back(NotifiedMember { deadline, id, epoch });
             notified_count += 1;
         }
     }
 
     /// Starts suspicions of notified members that have not refuted the accusation, a few per period.
-    pub(super) fn suspect_unrefuted(&mut self) {
+    pub(super) fn suspect_unrefuting_members(&mut self) {
         // More suspicions at once would look like a network failure.
         let suspected_count_max = self.mass_suspicion_threshold();
         let mut suspected_count = 0;
         while suspected_count < suspected_count_max
-            && let Some(Notice { id, epoch, .. }) =
+            && let Some(NotifiedMember { id, epoch, .. }) =
                 self.syncing.notified.pop_front_if(|notice| notice.deadline <= self.now)
         {
             let Some(index) = self.table.find(id) else { continue };

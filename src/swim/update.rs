@@ -1,6 +1,6 @@
 //! Applies claims about members: changes the table, the gossip queue and the suspicions, and emits events.
 //!
-//! [`check_claim`](super::member::check_claim) decides which claim wins, and this module carries out the decision. Claims
+//! [`evaluate_claim`](super::member::evaluate_claim) decides which claim wins, and this module carries out the decision. Claims
 //! about this member itself are not checked but [refuted](super::own).
 //!
 //! An *accusation* is a Suspect, Dead or Left claim. A claim is *first-hand* if its sender is the member that it is about,
@@ -10,7 +10,7 @@
 use core::time::Duration;
 
 use super::epoch::Epoch;
-use super::member::{Claim, Record, State, Verdict, check_claim};
+use super::member::{Claim, Record, State, Verdict, evaluate_claim};
 use super::state::{Cause, RecentDeath, TimeoutRange, Tombstone, Tombstones};
 use super::suspicion::{Accusation, DueAction};
 use super::table::MemberIndex;
@@ -82,11 +82,11 @@ impl Swim {
         if let Some(index) = known_index
             && known_epoch == Some(record.epoch)
         {
-            self.apply_same_epoch(index, record, metadata);
+            self.apply_alive_with_known_epoch(index, record, metadata);
             return;
         }
         let known_state_and_epoch = known_index.map(|index| self.state_and_epoch(index));
-        if check_claim(Claim::Alive, record.epoch, known_state_and_epoch) != Verdict::Accept {
+        if evaluate_claim(Claim::Alive, record.epoch, known_state_and_epoch) != Verdict::Accept {
             return;
         }
         if known_index.is_none() && self.table.len() >= self.config.members_max {
@@ -142,7 +142,7 @@ impl Swim {
     ///
     /// The same epoch with another boot number is no conflict: the member was started twice within one second.
     /// If both processes are running, they learn of each other and report it themselves.
-    fn apply_same_epoch(&mut self, index: MemberIndex, record: &Record, metadata: Option<&[u8]>) {
+    fn apply_alive_with_known_epoch(&mut self, index: MemberIndex, record: &Record, metadata: Option<&[u8]>) {
         let entry = self.table.entry(index);
         if entry.is_record_outdated {
             let state = entry.state;
@@ -168,7 +168,7 @@ impl Swim {
         // A member that is known only from a Dead or Left claim counts as unknown.
         let known_index = self.table.find(id).filter(|index| !self.table.entry(*index).is_address_unknown());
         let verdict =
-            check_claim(Claim::Suspect, epoch, known_index.map(|index| self.state_and_epoch(index)));
+            evaluate_claim(Claim::Suspect, epoch, known_index.map(|index| self.state_and_epoch(index)));
         match (verdict, known_index) {
             (Verdict::Accept, Some(index)) => self.begin_suspicion(index, epoch, accuser, Cause::Silence),
             (Verdict::Confirm, Some(index)) => {
@@ -248,7 +248,8 @@ impl Swim {
             return;
         }
         let known_index = self.table.find(id);
-        let verdict = check_claim(Claim::Dead, epoch, known_index.map(|index| self.state_and_epoch(index)));
+        let verdict =
+            evaluate_claim(Claim::Dead, epoch, known_index.map(|index| self.state_and_epoch(index)));
         match (verdict, known_index) {
             (Verdict::Accept, Some(index)) => {
                 let is_delayed = self.delay_dead_claim(index, epoch);
@@ -261,7 +262,7 @@ impl Swim {
             (Verdict::Doubt, Some(index)) if !self.config.caution.doubt => {
                 self.mark_dead_or_left(index, State::Dead, epoch);
             }
-            (Verdict::Doubt, _) => self.queue_accusation(id, epoch),
+            (Verdict::Doubt, _) => self.queue_accusation_to_accused(id, epoch),
             (Verdict::Ignore | Verdict::Confirm | Verdict::Incomplete, _) => {}
         }
     }
@@ -283,10 +284,10 @@ impl Swim {
             self.begin_suspicion(index, epoch, accuser, Cause::PossiblyGone);
             return true;
         }
-        let grace_until = self.now + self.period();
+        let grace_until = self.now + self.protocol_period();
         let has_granted_grace = self.suspicions.shorten_on_dead_claim(index, grace_until);
         if has_granted_grace {
-            self.queue_accusation(self.table.entry(index).id(), epoch);
+            self.queue_accusation_to_accused(self.table.entry(index).id(), epoch);
         }
         true
     }
@@ -309,7 +310,8 @@ impl Swim {
             self.apply_forwarded_left(known_index, epoch, sender_id);
             return;
         }
-        let verdict = check_claim(Claim::Left, epoch, known_index.map(|index| self.state_and_epoch(index)));
+        let verdict =
+            evaluate_claim(Claim::Left, epoch, known_index.map(|index| self.state_and_epoch(index)));
         if verdict != Verdict::Accept {
             return;
         }
@@ -422,7 +424,7 @@ impl Swim {
         let is_notice_enabled = self.config.caution.doubt;
         if is_notice_enabled && self.syncing.queued_accusation_count() < FINAL_NOTICE_BACKLOG_MAX {
             let entry = self.table.entry(index);
-            self.queue_accusation(entry.id(), entry.epoch);
+            self.queue_accusation_to_accused(entry.id(), entry.epoch);
         }
     }
 

@@ -382,7 +382,7 @@ impl TestCluster {
     async fn wait_for_state_hashes(&self) {
         let deadline = Instant::now() + STATE_HASH_TIMEOUT;
         let is_hash_pending =
-            || self.connected_processes().any(|(id, _)| self.settings.replicas.is_hash_pending(id));
+            || self.connected_processes().any(|(id, _)| self.settings.divergence_checker.is_hash_pending(id));
         let can_compare =
             || self.must_check_divergence && self.connected_processes().count() > 1 && self.has_quorum();
         while can_compare() && is_hash_pending() && Instant::now() < deadline {
@@ -394,7 +394,7 @@ impl TestCluster {
     fn check_divergence_once(&mut self) -> Result<(), TestClusterError> {
         let must_check = self.must_check_divergence;
         self.must_check_divergence = false;
-        match self.settings.replicas.divergence() {
+        match self.settings.divergence_checker.divergence() {
             Some(description) if must_check => Err(TestClusterError::Diverged { what: description }),
             Some(_) | None => Ok(()),
         }
@@ -411,7 +411,7 @@ impl TestCluster {
             clients.extend(process.control.clients());
         }
         for client in clients {
-            client.forget(&self.address(lost_id));
+            client.forget_connection(&self.address(lost_id));
         }
         Ok(())
     }
@@ -421,7 +421,7 @@ impl TestCluster {
         let connected_ids: BTreeSet<NodeId> = self.connected_processes().map(|(id, _)| id).collect();
         let memberships: Vec<_> = self
             .connected_processes()
-            .filter_map(|(_, process)| process.watched.members.borrow().clone())
+            .filter_map(|(_, process)| process.watch_channels.members.borrow().clone())
             .collect();
         !memberships.is_empty() && memberships.iter().all(|membership| membership.is_quorum(&connected_ids))
     }
@@ -434,15 +434,15 @@ impl TestCluster {
     }
 
     fn is_agreed_leader(&self, id: NodeId, process: &Process) -> bool {
-        let leadership = *process.watched.leadership.borrow();
-        let Some(membership) = process.watched.members.borrow().clone() else { return false };
+        let leadership = *process.watch_channels.leadership.borrow();
+        let Some(membership) = process.watch_channels.members.borrow().clone() else { return false };
         let mut connected_ids = BTreeSet::new();
         let mut is_followed_by_all = true;
         for (peer_id, peer) in self.connected_processes() {
-            let has_joined = peer.watched.members.borrow().is_some();
+            let has_joined = peer.watch_channels.members.borrow().is_some();
             if membership.contains(peer_id) && has_joined {
                 connected_ids.insert(peer_id);
-                is_followed_by_all &= peer.watched.leadership.borrow().leader == Some(id);
+                is_followed_by_all &= peer.watch_channels.leadership.borrow().leader == Some(id);
             }
         }
         // A leader has a fencing token once it has committed an entry in its term.

@@ -13,7 +13,7 @@ use crate::node::protocol::request::NodeRequest;
 use crate::node::{Caller, Health, StartOptions};
 use crate::partition::metadata::NodeState;
 use crate::quic::{
-    BoxedMachine, Environment, NodeBuilder, NodeControl, NodeSettings, OperatorSource, RaftNode,
+    BoxedMachine, Environment, NodeBuilder, NodeControl, NodeSettings, OperatorCertificateSource, RaftNode,
     RaftNodeError, SharedSettings,
 };
 
@@ -24,7 +24,7 @@ pub(super) struct Process {
     /// Stops or kills the node, even after it was taken.
     pub(super) control: NodeControl,
     /// Watch channels with the node's view of the leadership and the members.
-    pub(super) watched: Watched,
+    pub(super) watch_channels: Watched,
     /// Connects the sockets of the node and its clients to the network. A test cuts it to isolate the node.
     pub(super) cable: Cable,
     /// The ID of the node, if it hosts partitions.
@@ -61,7 +61,7 @@ impl Process {
             };
             Ok(socket_cable.attach(environment?))
         });
-        let observer = cluster_settings.replicas.observer(builder.config.id);
+        let observer = cluster_settings.divergence_checker.observer(builder.config.id);
         let hosts_partitions = builder.config.partitioning.is_some();
         let partition_host_id = hosts_partitions.then_some(builder.config.id);
         // A flight recording does not store `first_election_timeout`, so a node that used it could not be replayed.
@@ -75,13 +75,13 @@ impl Process {
             ..builder.into()
         };
         let operator_source =
-            OperatorSource::Supplied(Box::new(cluster_settings.credentials(Caller::Operator)?));
+            OperatorCertificateSource::Supplied(Box::new(cluster_settings.credentials(Caller::Operator)?));
         let temp_dir = Some(Arc::clone(&cluster_settings.temp_dir));
         let node = RaftNode::launch(settings, operator_source, temp_dir, Box::new((state_machine, observer)))
             .map_err(|error| TestClusterError::Node { id, error })?;
         Ok(Process {
             control: node.control(),
-            watched: node.watched(),
+            watch_channels: node.watched(),
             node: Some(node),
             cable,
             partition_host_id,
@@ -90,7 +90,7 @@ impl Process {
 
     pub(super) fn is_running(&self) -> bool {
         // `has_changed` fails once the driver has ended and dropped the sender of this channel.
-        self.watched.leadership.has_changed().is_ok()
+        self.watch_channels.leadership.has_changed().is_ok()
     }
 
     /// Describes why the node is not ready, or returns `None` if it is ready. Fails if it has stopped.

@@ -15,7 +15,7 @@ use crate::driver::Observer;
 use crate::node::{Event, Fingerprint, Lineage, Node, NotReady, Output};
 
 /// Maximum number of reports that are kept. Those with the lowest log indexes are dropped first.
-const FINGERPRINTS_MAX: usize = 10_000;
+const REPORTS_MAX: usize = 10_000;
 
 /// The fingerprints that the nodes of one test have reported. Clones share them.
 #[derive(Clone, Default)]
@@ -25,9 +25,9 @@ pub struct Replicas(Arc<Mutex<Checker>>);
 #[derive(Default)]
 struct Checker {
     /// The first report for each pair of a log index, which is the last one that the fingerprint covers, and a kind of hash.
-    reports: SortedMap<(LogIndex, HashKind), Report>,
+    first_reports: SortedMap<(LogIndex, HashKind), Report>,
     /// For each running node, whether it has applied commands since it last hashed its state.
-    is_hash_pending: SortedMap<NodeId, bool>,
+    hash_pending_by_node: SortedMap<NodeId, bool>,
     /// Description of the first divergence.
     divergence: Option<String>,
 }
@@ -69,24 +69,24 @@ impl Replicas {
 
     /// Returns whether a node has yet to hash the state after its last command.
     pub(super) fn is_hash_pending(&self, node: NodeId) -> bool {
-        lock(&self.0).is_hash_pending.get(&node).copied().unwrap_or(false)
+        lock(&self.0).hash_pending_by_node.get(&node).copied().unwrap_or(false)
     }
 }
 
 impl Checker {
     fn add_report(&mut self, report: Report) {
         if report.fingerprint.has_answers_hash() {
-            self.compare(HashKind::AnswersAfter(report.fingerprint.after), report);
+            self.compare_with_first_report(HashKind::AnswersAfter(report.fingerprint.after), report);
         }
         if report.fingerprint.has_state_hash() {
-            self.compare(HashKind::State, report);
+            self.compare_with_first_report(HashKind::State, report);
         }
     }
 
     /// Compares one hash of `report` with that of the first report, and records a divergence.
-    fn compare(&mut self, kind: HashKind, report: Report) {
+    fn compare_with_first_report(&mut self, kind: HashKind, report: Report) {
         let Report { node, fingerprint, .. } = report;
-        let first_report = self.reports.entry((fingerprint.until, kind)).or_insert(report);
+        let first_report = self.first_reports.entry((fingerprint.until, kind)).or_insert(report);
         // Another lineage has other entries at the same indexes, so the comparison starts over.
         if first_report.lineage != report.lineage {
             *first_report = report;
@@ -110,8 +110,8 @@ impl Checker {
             };
             self.divergence = Some(format!("node {node} has {difference} than {first_reporter}"));
         }
-        if self.reports.len() > FINGERPRINTS_MAX {
-            self.reports.pop_first();
+        if self.first_reports.len() > REPORTS_MAX {
+            self.first_reports.pop_first();
         }
     }
 }
@@ -142,7 +142,7 @@ impl<S: StateMachine> Observer<S> for Reporter {
         }
         let fingerprints = node.fingerprints();
         let mut checker = lock(&self.replicas.0);
-        checker.is_hash_pending.insert(self.node, node.awaits_comparison());
+        checker.hash_pending_by_node.insert(self.node, node.may_have_unhashed_commands());
         for &fingerprint in &fingerprints {
             if !self.reported_fingerprints.contains(&fingerprint) {
                 checker.add_report(Report { node: self.node, lineage: node.lineage(), fingerprint });

@@ -32,9 +32,9 @@ pub(super) struct Settings {
     pub(super) temp_dir: Arc<TempDir>,
     pub(super) authority: Authority,
     /// Detects whether the state machines of the nodes diverge.
-    pub(super) replicas: Replicas,
+    pub(super) divergence_checker: Replicas,
     /// Callbacks that run in order whenever a node starts.
-    configure: Vec<ConfigureFn>,
+    config_callbacks: Vec<ConfigureFn>,
 }
 
 /// A UDP port that is reserved for one node.
@@ -64,8 +64,8 @@ impl Settings {
             ports,
             temp_dir,
             authority: Authority::generate(CLUSTER_NAME)?,
-            replicas: Replicas::default(),
-            configure,
+            divergence_checker: Replicas::default(),
+            config_callbacks: configure,
         })
     }
 
@@ -109,7 +109,7 @@ impl Settings {
         config.limits.founding_delay = Duration::ZERO;
         config.partitioning =
             Some(Partitioning { settings: controller_settings(), ..Partitioning::default() });
-        for configure in &self.configure {
+        for configure in &self.config_callbacks {
             configure(&mut config);
         }
         Ok(NodeBuilder::new(

@@ -9,7 +9,7 @@ use rivven_cluster::machine::Machine as _;
 use rivven_cluster::rng::Seed;
 use rivven_cluster::swim::{Config as OurConfig, Input, Output, Start, Swim, WallSeconds};
 use rivven_cluster::time::Instant;
-use rivven_sim::components::swim::world::{address_of, id_of};
+use rivven_sim::components::swim::world::{address_of, id_of_slot};
 
 use super::foca_world::{Acts, Peer, Plain, discard_news, foca_id, new_peer};
 
@@ -48,7 +48,7 @@ fn our_listener(members: usize, updates: usize) -> Box<dyn FnMut()> {
         let mut bytes = spare.pop().unwrap_or_default();
         bytes.clear();
         bytes.extend_from_slice(&said);
-        listener.handle(at, Input::Datagram { from: id_of(1), via: address_of(1), bytes });
+        listener.handle(at, Input::Datagram { from: id_of_slot(1), via: address_of(1), bytes });
         while let Some(output) = listener.poll() {
             if let Output::Datagram { bytes, .. } = output {
                 spare.push(bytes);
@@ -86,7 +86,7 @@ fn start(slot: usize) -> Swim {
 }
 
 fn start_at(slot: usize, address: SocketAddr) -> Swim {
-    let config = OurConfig::new(id_of(slot), "swim".parse().expect("a name"), address, 1);
+    let config = OurConfig::new(id_of_slot(slot), "swim".parse().expect("a name"), address, 1);
     let wall = WallSeconds(200_000_000);
     let start = Start { wall, remembered: None, seed: Seed::new(1) };
     Swim::start(OurConfig { datagram_max: 1400, ..config }, start, Instant::ORIGIN)
@@ -120,7 +120,7 @@ fn meet(talker: &mut Swim, slots: std::ops::Range<usize>) {
         other.handle_timeout(other.deadline().expect("a probe"));
         while let Some(output) = other.poll() {
             if let Output::Datagram { bytes, .. } = output {
-                let from = id_of(slot);
+                let from = id_of_slot(slot);
                 let via = address_of(slot);
                 talker.handle(Instant::ORIGIN, Input::Datagram { from, via, bytes });
             }

@@ -67,13 +67,13 @@ impl Chaos {
     }
 
     /// Returns the run time by which all active periods have ended, or `None` if no period is active.
-    pub(super) fn last_period_ends_at(&self) -> Option<u64> {
+    pub(super) fn random_faults_end_at(&self) -> Option<u64> {
         self.active_periods.iter().map(|period| period.to_run_time(period.plan_range.end)).max()
     }
 
     /// Begins a period that covers the next `length_ms` milliseconds of the plan, and returns its ID.
     pub(super) fn begin_period(&mut self, length_ms: u64, schedule: &mut Schedule) -> u64 {
-        let Context { site, journal, limits, .. } = &*self.context;
+        let Context { site, journal, state_machine_limits: limits, .. } = &*self.context;
         let length_ms = length_ms.min(self.fault_time_max_ms).min(PERIOD_MAX_MS);
         let plan_range = self.next_period_begins_at..self.next_period_begins_at + length_ms;
         self.next_period_begins_at = plan_range.end;
@@ -86,7 +86,7 @@ impl Chaos {
         };
         let mut period = Period {
             id: self.last_period_id,
-            started_at: journal.now(),
+            started_at: journal.now_ms(),
             plan_range,
             generator,
             fault_ids: BTreeSet::new(),
@@ -105,11 +105,11 @@ impl Chaos {
             }
             plan.history
         });
-        if let Some(text) = journal.with_plan(|plan| plan.describe_history_limit()) {
+        if let Some(text) = journal.with_plan(|plan| plan.describe_watch_history_limit()) {
             journal.log_event(Lane::World, format!("begins: {text}"));
         }
         let history_knob = history_limit.map(|change_count| (Knob::HistoryChanges, change_count));
-        lock(limits).change(Knobs::from_iter(history_knob));
+        lock(limits).set_for_unapplied_entries(Knobs::from_iter(history_knob));
         // Retransmissions back off only during random faults.
         self.context.messages.set_backoff_enabled(true);
         self.active_periods.push(period);
@@ -161,11 +161,11 @@ impl Chaos {
     /// Ends a period and its faults.
     pub(super) fn end_period(&mut self, period_id: u64, schedule: &mut Schedule) {
         for period in self.active_periods.extract_if(.., |period| period.id == period_id) {
-            schedule.end_faults(self.context.journal.now(), |fault| period.fault_ids.contains(&fault.id));
+            schedule.end_faults(self.context.journal.now_ms(), |fault| period.fault_ids.contains(&fault.id));
         }
         if self.active_periods.is_empty() {
             // Restore the default limit of the history.
-            lock(&self.context.limits).change(Knobs::default());
+            lock(&self.context.state_machine_limits).set_for_unapplied_entries(Knobs::default());
             self.context.messages.set_backoff_enabled(false);
         }
     }

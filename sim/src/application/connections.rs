@@ -270,7 +270,7 @@ impl Connections {
     }
 
     /// Shuts down the write half of a socket, by sending a FIN.
-    pub(super) fn shut_down(&self, id: SocketId) {
+    pub(super) fn shut_down_write(&self, id: SocketId) {
         if let Ok(socket) = lock(&self.table).live_socket_mut(id) {
             self.send_fin(id, socket);
         }

@@ -42,9 +42,9 @@ pub(super) struct Context {
     pub(super) connections: Connections,
     /// The limits of the state machines, by the log index from which they apply. During random faults, a node may keep fewer
     /// changes for watches.
-    pub(super) limits: Arc<Mutex<LimitsByIndex>>,
+    pub(super) state_machine_limits: Arc<Mutex<LimitsByIndex>>,
     /// Compares the state machines of the nodes, to detect divergence.
-    pub(super) replicas: Replicas,
+    pub(super) divergence_checker: Replicas,
     /// The kernel of each host, indexed by the ID of the host. Host 0 runs the test.
     kernels: Mutex<Vec<Arc<Kernel>>>,
     /// Number of QUIC endpoints that clients and gossip members have opened. Each derives its seed from this counter.
@@ -65,8 +65,8 @@ impl Context {
             site,
             journal,
             messages,
-            limits: Arc::default(),
-            replicas: Replicas::default(),
+            state_machine_limits: Arc::default(),
+            divergence_checker: Replicas::default(),
             kernels: Mutex::default(),
             endpoint_count: AtomicU64::new(0),
             install_system,
@@ -79,7 +79,7 @@ impl Context {
     }
 
     /// Attaches the current thread to this run, until the thread ends.
-    pub(super) fn enter(self: &Arc<Context>) {
+    pub(super) fn attach_current_thread(self: &Arc<Context>) {
         route_panics_to(&self.journal);
         CURRENT.set(Some(Arc::clone(self)));
         if let Some(install) = self.install_system {
@@ -95,7 +95,7 @@ impl Context {
             let text = "simulated sockets and files exist only in the tasks of a `Simulation`, and in `spawn_blocking`";
             return Err(io::Error::new(ErrorKind::Unsupported, text));
         };
-        context.journal.unwind_if_interrupted();
+        context.journal.unwind_if_crashed();
         let kernel = context.kernel(context.journal.current_host());
         Ok((context, kernel))
     }
@@ -122,11 +122,11 @@ impl Context {
         lock(&self.kernels)
             .iter()
             .find(|kernel| kernel.name.eq_ignore_ascii_case(name))
-            .map(|kernel| kernel.id)
+            .map(|kernel| kernel.host_id)
     }
 
     /// Returns the host that a process on `caller_host` reaches at `ip`.
-    pub(super) fn host_at(&self, caller_host: u64, ip: IpAddr) -> Option<u64> {
+    pub(super) fn host_reached_from(&self, caller_host: u64, ip: IpAddr) -> Option<u64> {
         if ip.is_loopback() || ip.is_unspecified() {
             return Some(caller_host);
         }
@@ -150,12 +150,16 @@ impl Context {
     }
 
     /// Binds a UDP socket on a host, and returns it with everything else that a QUIC endpoint needs. Port 0 selects a free port.
-    pub(super) fn open_environment(self: &Arc<Context>, host: u64, port: u16) -> io::Result<Environment> {
+    pub(super) fn open_quic_environment(
+        self: &Arc<Context>,
+        host: u64,
+        port: u16,
+    ) -> io::Result<Environment> {
         let endpoint_number = self.endpoint_count.fetch_add(1, Ordering::Relaxed) + 1;
         let seed = self.site.seed.child("client", endpoint_number);
         // The scheduler pauses a process by not running it, so this gate stays open.
         let pause_gate = PauseGate::default();
-        let environment = self.site.network.environment(Host(host), port, seed, pause_gate)?;
+        let environment = self.site.network.bind_environment(Host(host), port, seed, pause_gate)?;
         Ok(Environment { resolver: Arc::new(HostResolver { context: Arc::clone(self) }), ..environment })
     }
 
@@ -168,7 +172,7 @@ impl Context {
             "a client needs a cluster: pass the number of its nodes to `Simulation::new`"
         );
         let host = self.journal.current_host();
-        let environment = self.open_environment(host, ANY_PORT).expect("a host has a free port");
+        let environment = self.open_quic_environment(host, ANY_PORT).expect("a host has a free port");
         let addresses = (1..=node_count).map(advertised_address).collect();
         let config = ClientConfig { addresses, timeout: Duration::from_secs(10) };
         Client::open(&environment, &credentials(caller), config).expect("the credentials are valid")

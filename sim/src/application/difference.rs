@@ -15,7 +15,11 @@ const TOKIO_ADVICE: &str = "\
     To seed it, set `rustflags = [\"--cfg\", \"tokio_unstable\"]` under `[build]` in .cargo/config.toml.";
 
 /// Describes the first difference between two runs, with its host, its time and the likely causes. `None` if they are equal.
-pub(super) fn describe(run_a: &Outcome, run_b: &Outcome, has_seeded_std: bool) -> Option<String> {
+pub(super) fn describe_first_difference(
+    run_a: &Outcome,
+    run_b: &Outcome,
+    has_seeded_std: bool,
+) -> Option<String> {
     let common_step_count =
         run_a.steps.iter().zip(&run_b.steps).take_while(|(left, right)| left == right).count();
     // Take the step that follows the common prefix in each run. The runs diverge at the earlier of these two steps.
@@ -28,11 +32,11 @@ pub(super) fn describe(run_a: &Outcome, run_b: &Outcome, has_seeded_std: bool) -
         lines.push(format!(
             "Two runs first differ at {}, in a step of {}:",
             format_seconds(diverging_step.at),
-            run_a.plan.name_of(diverging_step.actor)
+            run_a.plan.describe_actor(diverging_step.actor)
         ));
         lines.extend(describe_events(run_a, run_b, diverging_step.at));
-    } else if run_a.cause() != run_b.cause() || run_a.ended_at != run_b.ended_at {
-        let earlier_end = format_seconds(run_a.ended_at.min(run_b.ended_at));
+    } else if run_a.failure_cause() != run_b.failure_cause() || run_a.ended_at_ms != run_b.ended_at_ms {
+        let earlier_end = format_seconds(run_a.ended_at_ms.min(run_b.ended_at_ms));
         lines.push(format!(
             "Two runs have the same events, but only one of them ends or fails in this way at {earlier_end}."
         ));

@@ -19,7 +19,7 @@ const ATTEMPTS_PER_PLAN: u64 = 3;
 /// Simulated time that shrinking may take, in milliseconds. Real time would make its result depend on the machine.
 const SHRINKING_BUDGET_MS: u64 = 1_000_000;
 /// Multiplies the budget of a simulation without nodes. It runs much faster, because nodes cost most of the real time.
-const SHRINKING_FACTOR_WITHOUT_NODES: u64 = 5;
+const BUDGET_FACTOR_WITHOUT_NODES: u64 = 5;
 /// Time for which a smaller plan may run beyond the original failure, in milliseconds.
 const RUN_TIME_MARGIN_MS: u64 = 5000;
 /// Bounds on the number of plans that shrinking may try, whatever the budget.
@@ -50,7 +50,7 @@ impl Explanation {
     /// Explains the failure of a seed.
     pub(super) fn of_seed(runner: &Runner, original: Outcome) -> Explanation {
         // The thread of a run that hangs cannot be stopped, so each rerun would leak another one.
-        if original.cause() == Some(&Cause::Watchdog) {
+        if original.failure_cause() == Some(&Cause::Watchdog) {
             return Explanation::without_reruns(original);
         }
         let seed = original.plan.seed;
@@ -71,13 +71,14 @@ impl Explanation {
 /// Runs the seed again. If the two runs differ, measures how often the failure repeats.
 fn detect_nondeterminism(runner: &Runner, original: &Outcome) -> Option<Nondeterminism> {
     let second_run = runner.run_seed(original.plan.seed);
-    let difference = difference::describe(original, &second_run, runner.settings.has_seeded_std())?;
+    let difference =
+        difference::describe_first_difference(original, &second_run, runner.settings.has_seeded_std())?;
     // Two runs have taken place already.
     let reruns = (2..DETERMINISM_RUNS).map(|_| runner.run_seed(original.plan.seed));
     // The original run is the first failure.
     let mut failure_count = 1;
     for run in core::iter::once(second_run).chain(reruns) {
-        if run.cause() == original.cause() {
+        if run.failure_cause() == original.failure_cause() {
             failure_count += 1;
         }
     }
@@ -92,7 +93,7 @@ fn shrink(runner: &Runner, original: &Outcome, attempts_per_plan: u64) -> Option
         return None;
     }
     let smallest_failing_run = RefCell::new(None);
-    let run_until_ms = original.ended_at + RUN_TIME_MARGIN_MS;
+    let run_until_ms = original.ended_at_ms + RUN_TIME_MARGIN_MS;
     // If a plan reproduces the failure, this returns the plan time after which faults no longer matter.
     let reproduce = |plan: &Plan| {
         if *plan == original.plan {
@@ -100,7 +101,7 @@ fn shrink(runner: &Runner, original: &Outcome, attempts_per_plan: u64) -> Option
         }
         for _ in 0..attempts_per_plan {
             let run = runner.run_plan(plan, run_until_ms);
-            if run.cause() == original.cause() {
+            if run.failure_cause() == original.failure_cause() {
                 let last_fault_at = last_fault_start(&run);
                 smallest_failing_run.replace(Some(run));
                 return Some(last_fault_at);
@@ -109,7 +110,7 @@ fn shrink(runner: &Runner, original: &Outcome, attempts_per_plan: u64) -> Option
         None
     };
     let budget_ms = if runner.settings.node_count == 0 {
-        SHRINKING_FACTOR_WITHOUT_NODES * SHRINKING_BUDGET_MS
+        BUDGET_FACTOR_WITHOUT_NODES * SHRINKING_BUDGET_MS
     } else {
         SHRINKING_BUDGET_MS
     };

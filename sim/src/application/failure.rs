@@ -58,7 +58,8 @@ impl Failure {
         }
         let fault_lines =
             shown_run.started_faults.iter().map(|window| describe_fault(&shown_run.plan, window));
-        let watch_history_line = shown_run.plan.describe_history_limit().map(|text| format!("  {text}"));
+        let watch_history_line =
+            shown_run.plan.describe_watch_history_limit().map(|text| format!("  {text}"));
         sections.push(format_section("Faults", fault_lines.chain(watch_history_line)));
         sections.push(format_section(
             "Last events",
@@ -69,20 +70,20 @@ impl Failure {
         }
 
         let command_with_plan = |path: &Path| {
-            format!("{PLAN_VARIABLE}={} {}", shell_quote(&path.to_string_lossy()), invocation.command)
+            format!("{PLAN_VARIABLE}={} {}", shell_quote(&path.to_string_lossy()), invocation.rerun_command)
         };
         let (file_stem, repeat_command) = match origin {
             FaultOrigin::Seed => {
-                (format!("seed-{seed}"), format!("{SEED_VARIABLE}={seed} {}", invocation.command))
+                (format!("seed-{seed}"), format!("{SEED_VARIABLE}={seed} {}", invocation.rerun_command))
             }
             FaultOrigin::File(path) => (format!("seed-{seed}-replay"), command_with_plan(path)),
-            FaultOrigin::Embedded => (format!("seed-{seed}-replay"), invocation.command.clone()),
+            FaultOrigin::Embedded => (format!("seed-{seed}-replay"), invocation.rerun_command.clone()),
         };
-        let plan_json = shown_run.plan.to_text();
+        let plan_json = shown_run.plan.to_json();
         let trace_hash = original.trace_hash();
         let mut footer_lines = vec![format!("Repeat:     {repeat_command}")];
         if matches!(origin, FaultOrigin::Seed) {
-            let plan_file = invocation.save(&format!("{file_stem}.json"), &plan_json);
+            let plan_file = invocation.write_file(&format!("{file_stem}.json"), &plan_json);
             let command_or_error = match plan_file {
                 Ok(path) => command_with_plan(&path),
                 Err(error) => error.to_string(),
@@ -91,10 +92,10 @@ impl Failure {
         }
         let timeline_html =
             html(&shown_run.timeline, &timeline_caption(shown_run, invocation, repeat_command));
-        let timeline_file = invocation.save(&format!("{file_stem}.html"), &timeline_html);
-        let log_file = invocation.save(&format!("{file_stem}.log"), &shown_run.log_text());
-        footer_lines.push(format!("Timeline:   {}", describe_file(&timeline_file)));
-        footer_lines.push(format!("Log:        {}", describe_file(&log_file)));
+        let timeline_file = invocation.write_file(&format!("{file_stem}.html"), &timeline_html);
+        let log_file = invocation.write_file(&format!("{file_stem}.log"), &shown_run.log_text());
+        footer_lines.push(format!("Timeline:   {}", describe_path_or_error(&timeline_file)));
+        footer_lines.push(format!("Log:        {}", describe_path_or_error(&log_file)));
         footer_lines.push(format!("Trace hash: {trace_hash:016x}"));
         sections.push(footer_lines.join("\n"));
         Failure {
@@ -129,7 +130,7 @@ impl Failure {
         Some(Failure {
             seed: plan.seed,
             trace_hash,
-            plan_json: plan.to_text(),
+            plan_json: plan.to_json(),
             timeline_path: None,
             log_path: None,
             text,
@@ -191,7 +192,7 @@ fn describe_failure(failure: &RunFailure) -> String {
 }
 
 /// Returns the path of a file, or why it could not be written.
-pub(super) fn describe_file(saved: &io::Result<PathBuf>) -> String {
+pub(super) fn describe_path_or_error(saved: &io::Result<PathBuf>) -> String {
     match saved {
         Ok(path) => path.display().to_string(),
         Err(error) => error.to_string(),
@@ -226,9 +227,9 @@ fn timeline_caption(outcome: &Outcome, invocation: &Invocation, command: String)
     Caption {
         title: format!("seed {} of {}", outcome.plan.seed, invocation.name),
         command,
-        about: vec![format!(
+        summary_lines: vec![format!(
             "{} of simulated time; faults: {}",
-            format_seconds(outcome.ended_at),
+            format_seconds(outcome.ended_at_ms),
             outcome.started_faults.len()
         )],
         verdict: Some(Verdict { rule: cause_label, text: failure.text.clone() }),

@@ -278,7 +278,7 @@ impl FaultGenerator {
             } else {
                 self.random_fault(kind, host, targets)
             };
-            if self.try_add(plan, now..ends_at, fault) {
+            if self.try_add_fault(plan, now..ends_at, fault) {
                 has_added_fault = true;
             }
         }
@@ -335,7 +335,7 @@ impl FaultGenerator {
         for host in consecutive_hosts(first_victim, victim_count, targets.host_count) {
             let fault = self.random_fault(kind, host, targets);
             if !self.must_preserve_quorum || self.preserves_quorum(now, &fault, targets) {
-                self.try_add(plan, now..ends_at, fault);
+                self.try_add_fault(plan, now..ends_at, fault);
             }
         }
     }
@@ -389,7 +389,7 @@ impl FaultGenerator {
     }
 
     /// Adds a fault unless it collides with another one. Returns whether it was added.
-    fn try_add(&mut self, plan: &mut Plan, time_range: Range<u64>, fault: Fault) -> bool {
+    fn try_add_fault(&mut self, plan: &mut Plan, time_range: Range<u64>, fault: Fault) -> bool {
         let window =
             Window { id: next_window_id(plan), begins: time_range.start, ends: time_range.end, fault };
         // `windows_conflict` rejects any two overlapping isolations, but an outage must isolate several hosts at once.
@@ -501,7 +501,7 @@ mod tests {
                 7000..27_000,
             );
             assert!(plan.faults.iter().all(|window| window.begins >= 7000 && window.ends <= 27_000));
-            assert_eq!(Plan::parse(&plan.to_text(), hosts).unwrap(), plan);
+            assert_eq!(Plan::parse(&plan.to_json(), hosts).unwrap(), plan);
             kinds.extend(plan.faults.iter().map(|window| window.fault.kind()));
         }
         assert_eq!(kinds, PRIMARY_KINDS.into_iter().chain(SECONDARY_KINDS).collect());

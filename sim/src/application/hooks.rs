@@ -87,7 +87,7 @@ fn record_panic(journal: &Journal, info: &PanicHookInfo<'_>) {
     if journal.has_failed() {
         return;
     }
-    let text = format!("{} {description}", journal.name_of(actor));
+    let text = format!("{} {description}", journal.actor_name(actor));
     let backtrace = Backtrace::capture();
     let backtrace = (backtrace.status() == BacktraceStatus::Captured).then(|| Arc::new(backtrace));
     journal.fail_with_backtrace(Cause::Panic(location), text, backtrace);

@@ -22,10 +22,10 @@ use super::journal::Cause;
 use super::kernel::Kernel;
 use super::settings::ip_address;
 use crate::cluster::app::Recorded;
-use crate::cluster::checkers::{Describe, Rule};
+use crate::cluster::checkers::{DescribeCommand, Rule};
 use crate::cluster::storage::block_device::Device;
 use crate::cluster::world::hosts::boxed_disk::with_boxed_disk;
-use crate::cluster::world::hosts::probe::{Inspect, Probe};
+use crate::cluster::world::hosts::probe::{Probe, StateMachineChecks};
 use crate::cluster::world::hosts::site::PORT;
 use crate::cluster::world::identities::node_id;
 use crate::kit::faults::{CrashMode, FaultKind};
@@ -44,12 +44,12 @@ struct Shared {
     kernel: Arc<Kernel>,
     /// The configuration of the node. `None` on a host that the test has added, which has no node.
     config: Option<Config>,
-    state: Mutex<State>,
+    state: Mutex<ProcessState>,
     sigterm_notify: Notify,
 }
 
 /// The state of one process. A restart creates a new one.
-struct State {
+struct ProcessState {
     rng: Stream,
     has_sigterm_handler: bool,
     has_received_sigterm: bool,
@@ -67,7 +67,7 @@ impl Host {
         config: Option<Config>,
         seed: Seed,
     ) -> Host {
-        let state = Mutex::new(State {
+        let state = Mutex::new(ProcessState {
             rng: seed.stream("application", 0),
             has_sigterm_handler: false,
             has_received_sigterm: false,
@@ -80,7 +80,7 @@ impl Host {
     /// Returns the number of the host, from 1. It is also the ID of its node.
     #[must_use]
     pub fn id(&self) -> u64 {
-        self.0.kernel.id
+        self.0.kernel.host_id
     }
 
     /// Returns the name by which [sockets](super::net) reach the host, such as `node2`.
@@ -142,7 +142,7 @@ impl Host {
     pub async fn swim_node(&self, config: SwimConfig) -> Result<SwimNode, SwimNodeError> {
         self.assert_is_current("start its member");
         let address = config.bind_addr;
-        let environment = self.0.context.open_environment(self.id(), address.port());
+        let environment = self.0.context.open_quic_environment(self.id(), address.port());
         let environment = environment.map_err(|reason| SwimNodeError::Bind { address, reason })?;
         let credentials = credentials(Caller::Node(node_id(self.id())));
         let cluster = credentials.identity().cluster.to_string();
@@ -179,7 +179,7 @@ impl Host {
     /// Use it for times that leave the process. Each process has its own origin of `tokio::time::Instant`, as on real hosts.
     #[must_use]
     pub fn now(&self) -> Duration {
-        Duration::from_millis(self.0.context.journal.now())
+        Duration::from_millis(self.0.context.journal.now_ms())
     }
 
     /// Returns a random number that follows from the seed. Use it to seed the generator of the application.
@@ -213,7 +213,7 @@ impl Host {
     /// Launches the node, and fails the run if that returns an error which neither a fault nor the application explains.
     fn start_node(&self, state_machine: BoxedMachine) -> Result<RaftNode, RaftNodeError> {
         let Shared { context, kernel, config, state, .. } = &*self.0;
-        let Kernel { id, name, hardware, .. } = &**kernel;
+        let Kernel { host_id: id, name, hardware, .. } = &**kernel;
         self.assert_is_current("start its node");
         let Some(config) = config else {
             panic!("the host {name} has no node, because `World::host` has added it; use `Host::client`");
@@ -245,7 +245,7 @@ impl Host {
     /// Opens the disk and the sockets of the node, and spawns it with the observers that check it.
     fn launch_node(&self, config: &Config, state_machine: BoxedMachine) -> Result<RaftNode, RaftNodeError> {
         let Shared { context, kernel, state, .. } = &*self.0;
-        let Kernel { id, hardware, .. } = &**kernel;
+        let Kernel { host_id: id, hardware, .. } = &**kernel;
         // The site has the network, the faults and the checkers that all hosts share.
         let site = &context.site;
         // In this simulation, a node has the ID of its host.
@@ -255,7 +255,7 @@ impl Host {
         *lock(start_count) += 1;
         let seed = site.seed.child("node", node * SEEDS_PER_NODE + *lock(start_count));
         // An earlier node of this process may have left a write to the log in progress. End it as a kill would.
-        hardware.cut_log(CrashMode::Killed, seed.stream("earlier node", 0));
+        hardware.crash_log(CrashMode::Killed, seed.stream("earlier node", 0));
         let durable_state = site.open_disk(host, node, hardware).map_err(LaunchError::Storage)?;
         lock(&site.checkers).record_feature_level(node, config.limits.feature_level_max);
         let node_io =
@@ -275,7 +275,7 @@ impl Host {
         let is_recording = true;
         let state_machine = Recorded::new(state_machine, is_recording)
             .without_tickets()
-            .with_limits(Arc::clone(&context.limits));
+            .with_limits(Arc::clone(&context.state_machine_limits));
         // An offloaded state machine runs on an executor, and `Recorded` checks that the node's task does not call it.
         state_machine.update_status(|status| status.is_offloaded = is_offloaded);
         {
@@ -284,11 +284,11 @@ impl Host {
             state.halt_reason = None;
         }
         let checker_probe = Probe::new(host, node, site.clone(), OpaqueStateMachine);
-        let divergence_observer = context.replicas.observer(config.id);
+        let divergence_observer = context.divergence_checker.observer(config.id);
         let node_observer = NodeObserver { host: Arc::clone(&self.0) };
         // `Observer` is implemented for pairs, so three observers are nested.
         let observers = (checker_probe, (divergence_observer, node_observer));
-        let open_client_socket = site.client_sockets(host, hardware, seed);
+        let open_client_socket = site.client_socket_binder(host, hardware, seed);
         let operator_credentials = credentials(Caller::Operator);
         RaftNode::start_simulated(
             builder,
@@ -323,9 +323,9 @@ impl fmt::Debug for Host {
 /// the side effects of the application.
 struct OpaqueStateMachine;
 
-impl Describe for OpaqueStateMachine {}
+impl DescribeCommand for OpaqueStateMachine {}
 
-impl Inspect<BoxedMachine> for OpaqueStateMachine {}
+impl StateMachineChecks<BoxedMachine> for OpaqueStateMachine {}
 
 /// Tells a host when its node halts, and when it has released the disk. Fails the test if the state machine fails,
 /// unless a fault of its database explains the failure.
@@ -337,7 +337,7 @@ impl<S> Observer<S> for NodeObserver {
     fn output(&mut self, _now: Instant, output: &Output) {
         let Shared { context, kernel, state, .. } = &*self.host;
         let journal = &context.journal;
-        let id = kernel.id;
+        let id = kernel.host_id;
         if let Output::Event(Event::SnapshotUnreadable { reason }) = output
             && !kernel.hardware.database_may_fail()
         {

@@ -18,7 +18,7 @@ use rivven_cluster::quic::{
 use rivven_cluster::rng::Seed;
 use rivven_cluster::{Client, ClientConfig, RaftNode, StateMachine};
 
-use super::settings::{ANY_PORT, Configure, ISSUER_INDEX, default_shape, initial_config, ip_address};
+use super::settings::{ANY_PORT, ConfigChange, ISSUER_INDEX, default_shape, initial_config, ip_address};
 use crate::cluster::checkers::Checkers;
 use crate::cluster::world::hosts::boxed_disk::with_boxed_disk;
 use crate::cluster::world::hosts::hardware::Hardware;
@@ -68,7 +68,7 @@ use crate::kit::trace::Trace;
 pub struct TurmoilCluster {
     shared: Arc<Shared>,
     /// The closures that were passed to [`configure`](Self::configure), in order.
-    config_hooks: Vec<Configure>,
+    config_hooks: Vec<ConfigChange>,
 }
 
 struct Shared {
@@ -175,9 +175,9 @@ impl TurmoilCluster {
         let environment = self.shared.open_environment(host, PORT).map_err(EndpointError::from)?;
         let node_seed = environment.entropy;
         // The end of the earlier process counts as a power loss, which discards all unsynced writes.
-        hardware.cut(CrashMode::Lost, node_seed.stream("power loss", 0));
+        hardware.crash(CrashMode::Lost, node_seed.stream("power loss", 0));
         let durable_state = site.open_disk(host_number, node_id, hardware).map_err(LaunchError::Storage)?;
-        let storage = site.disk(host_number, hardware, &config, node_seed);
+        let storage = site.disk_handle(host_number, hardware, &config, node_seed);
         // `seams` is the environment of the node's main QUIC endpoint.
         let parts = Parts {
             seams: environment,
@@ -216,7 +216,7 @@ impl Shared {
     /// Opens a socket on a host, and returns it with everything else that a QUIC endpoint needs.
     fn open_environment(&self, host: &str, port: u16) -> io::Result<Environment> {
         Ok(Environment {
-            socket: self.network.socket(host, port)?,
+            socket: self.network.bind_socket(host, port)?,
             runtime: Arc::new(quinn::TokioRuntime),
             resolver: Arc::new(TurmoilResolver),
             crypto: entropy::provider(),

@@ -16,9 +16,9 @@ pub(super) struct Invocation {
     /// Name of the test, or of the executable if this is no test.
     pub(super) name: String,
     /// The shell command that runs the test again.
-    pub(super) command: String,
+    pub(super) rerun_command: String,
     /// Where plans, logs and timelines are written.
-    directory: PathBuf,
+    output_directory: PathBuf,
 }
 
 impl Invocation {
@@ -46,7 +46,7 @@ impl Invocation {
             None => &*executable_stem,
         };
         let profile_directory = profile_directory(executable);
-        let command = match (&test_name, profile_directory, package) {
+        let rerun_command = match (&test_name, profile_directory, package) {
             (Some(test_name), Some(profile_directory), Some(package)) => {
                 let profile_flag = profile_flag(profile_directory);
                 let target_flag = target_flag(cargo_target, source_file);
@@ -71,16 +71,16 @@ impl Invocation {
             .replace("::", ".")
             .replace(|character: char| !character.is_alphanumeric() && !"._".contains(character), "_");
         Invocation {
-            directory: output_root.join("rivven-sim").join(cargo_target).join(directory_name),
+            output_directory: output_root.join("rivven-sim").join(cargo_target).join(directory_name),
             name,
-            command,
+            rerun_command,
         }
     }
 
     /// Writes a file about a run, and returns its path.
-    pub(super) fn save(&self, file_name: &str, text: &str) -> io::Result<PathBuf> {
-        let path = self.directory.join(file_name);
-        let write_result = fs::create_dir_all(&self.directory).and_then(|()| fs::write(&path, text));
+    pub(super) fn write_file(&self, file_name: &str, text: &str) -> io::Result<PathBuf> {
+        let path = self.output_directory.join(file_name);
+        let write_result = fs::create_dir_all(&self.output_directory).and_then(|()| fs::write(&path, text));
         write_result.map_err(|error| {
             io::Error::new(error.kind(), format!("cannot write {}: {error}", path.display()))
         })?;
@@ -144,7 +144,7 @@ pub(super) fn shell_quote(word: &str) -> String {
 /// # Panics
 ///
 /// If the variable is neither a number nor a range.
-pub(super) fn selected_seeds() -> Option<Range<u64>> {
+pub(super) fn seeds_from_environment() -> Option<Range<u64>> {
     let text = non_empty_variable(SEED_VARIABLE)?.to_string_lossy().into_owned();
     match parse_seeds(text.trim()) {
         Some(seeds) if !seeds.is_empty() => Some(seeds),
@@ -179,7 +179,7 @@ fn parse_seeds(text: &str) -> Option<Range<u64>> {
 /// # Panics
 ///
 /// If the file cannot be read.
-pub(super) fn selected_plan() -> Option<(PathBuf, String)> {
+pub(super) fn plan_from_environment() -> Option<(PathBuf, String)> {
     let path = PathBuf::from(non_empty_variable(PLAN_VARIABLE)?);
     let bytes = fs::read(&path).unwrap_or_else(|error| {
         let hint =
@@ -224,19 +224,19 @@ mod tests {
                 Path::new(source_file),
             );
             assert_eq!(
-                invocation.command,
+                invocation.rerun_command,
                 format!("cargo test -p shop{flags} -- --include-ignored --exact a::b")
             );
             assert!(
-                invocation.directory.starts_with("/w/target/rivven-sim")
-                    && invocation.directory.ends_with("a.b")
+                invocation.output_directory.starts_with("/w/target/rivven-sim")
+                    && invocation.output_directory.ends_with("a.b")
             );
         }
         let example =
             Invocation::new(Path::new("/w/target/full/examples/jobs"), None, None, Path::new("jobs.rs"));
-        assert_eq!(example.directory, Path::new("/w/target/rivven-sim/jobs/jobs"));
+        assert_eq!(example.output_directory, Path::new("/w/target/rivven-sim/jobs/jobs"));
         let executable = Invocation::new(Path::new("/it's mine/soak"), None, None, Path::new("src/main.rs"));
-        assert_eq!(executable.command, "'/it'\\''s mine/soak'");
+        assert_eq!(executable.rerun_command, "'/it'\\''s mine/soak'");
     }
 
     #[test]

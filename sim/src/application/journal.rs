@@ -18,7 +18,7 @@ use super::log::{Line, Log};
 use super::plan::{OPEN_ENDED, Plan};
 use super::tally::Tally;
 use crate::kit::faults::{Effects, Window};
-use crate::kit::report::{Kind as EventKind, Lane, Picture, SharedPicture};
+use crate::kit::report::{EventKind, Lane, Picture, SharedPicture};
 use crate::kit::rule::Rule;
 use crate::kit::runtime::MILLISECOND;
 use crate::kit::trace::Trace;
@@ -42,7 +42,7 @@ pub(super) struct Journal {
 struct State {
     /// The actor whose code is running.
     actor: Lane,
-    mode: Mode,
+    mode: RecordingMode,
     /// Woken when a crash interrupts the current step, so that the step ends.
     step_waker: Option<Waker>,
     /// Number of steps that have begun.
@@ -56,7 +56,7 @@ struct State {
 
 /// Which events and panics of the running code are recorded.
 #[derive(Clone, Copy, Eq, PartialEq)]
-enum Mode {
+enum RecordingMode {
     /// Both events and panics count.
     Normal,
     /// Panics count, but events do not. This is for the destructors of a process that has exited: tokio drops the tasks of
@@ -65,7 +65,7 @@ enum Mode {
     /// Nothing counts, because these are the destructors of a process that was killed.
     Killed,
     /// Nothing counts, because the process has crashed in the middle of this step.
-    Interrupted,
+    CrashedMidStep,
 }
 
 /// The result and the records of a run.
@@ -83,7 +83,7 @@ pub(super) struct Outcome {
     /// All faults that have begun, random or scripted, with times since the start of the run. The end of an active one is
     /// [`OPEN_ENDED`].
     pub(super) started_faults: Vec<Window>,
-    pub(super) ended_at: u64,
+    pub(super) ended_at_ms: u64,
 }
 
 /// A step, with the hash of the trace after it.
@@ -136,7 +136,7 @@ impl Journal {
         let timeline = Arc::new(Mutex::new(Picture::new(TIMELINE_EVENTS_MAX)));
         let state = State {
             actor: Lane::Test,
-            mode: Mode::Normal,
+            mode: RecordingMode::Normal,
             step_waker: None,
             step_count: 0,
             wait_locations: Vec::new(),
@@ -148,12 +148,12 @@ impl Journal {
         Journal { trace, timeline, now: AtomicU64::new(0), state: Mutex::new(state) }
     }
 
-    pub(super) fn now(&self) -> u64 {
+    pub(super) fn now_ms(&self) -> u64 {
         self.now.load(Ordering::Relaxed)
     }
 
     fn now_ns(&self) -> u64 {
-        self.now() * MILLISECOND
+        self.now_ms() * MILLISECOND
     }
 
     pub(super) fn set_now(&self, now: u64) {
@@ -164,8 +164,8 @@ impl Journal {
     pub(super) fn live_actor(&self) -> Option<Lane> {
         let state = lock(&self.state);
         match state.mode {
-            Mode::Normal | Mode::Exiting => Some(state.actor),
-            Mode::Killed | Mode::Interrupted => None,
+            RecordingMode::Normal | RecordingMode::Exiting => Some(state.actor),
+            RecordingMode::Killed | RecordingMode::CrashedMidStep => None,
         }
     }
 
@@ -179,7 +179,7 @@ impl Journal {
     }
 
     /// Runs one step of an actor, and records it if it has changed the hash of the trace.
-    pub(super) fn step<T>(&self, actor: Lane, work: impl FnOnce() -> T) -> T {
+    pub(super) fn run_step<T>(&self, actor: Lane, work: impl FnOnce() -> T) -> T {
         {
             let mut state = lock(&self.state);
             state.actor = actor;
@@ -196,7 +196,7 @@ impl Journal {
         let mut state = lock(&self.state);
         let previous_hash = state.outcome.steps.last().map(|step| step.trace_hash);
         if previous_hash != Some(trace_hash) {
-            state.outcome.steps.push(Step { at: self.now(), actor, trace_hash });
+            state.outcome.steps.push(Step { at: self.now_ms(), actor, trace_hash });
         }
         result
     }
@@ -204,16 +204,16 @@ impl Journal {
     /// Runs the destructors of a killed process, and ignores their events and panics. A real process would not have run them.
     pub(super) fn run_as_killed(&self, actor: Lane, work: impl FnOnce()) {
         let previous_actor = core::mem::replace(&mut lock(&self.state).actor, actor);
-        self.run_in_mode(Mode::Killed, work);
+        self.run_in_mode(RecordingMode::Killed, work);
         lock(&self.state).actor = previous_actor;
     }
 
     /// Runs the destructors of a process that has exited. Their panics fail the run, but their events are ignored.
     pub(super) fn run_as_exiting(&self, work: impl FnOnce()) {
-        self.run_in_mode(Mode::Exiting, work);
+        self.run_in_mode(RecordingMode::Exiting, work);
     }
 
-    fn run_in_mode(&self, mode: Mode, work: impl FnOnce()) {
+    fn run_in_mode(&self, mode: RecordingMode, work: impl FnOnce()) {
         let previous_mode = core::mem::replace(&mut lock(&self.state).mode, mode);
         work();
         lock(&self.state).mode = previous_mode;
@@ -221,23 +221,23 @@ impl Journal {
 
     /// Checks whether the running code is inside [`run_as_exiting`](Self::run_as_exiting).
     pub(super) fn is_exiting(&self) -> bool {
-        lock(&self.state).mode == Mode::Exiting
+        lock(&self.state).mode == RecordingMode::Exiting
     }
 
     /// Records that the running process has crashed, and ends its step. The tasks that are ready may still be polled once.
-    pub(super) fn interrupt_step(&self, lane: Lane, text: &str) {
+    pub(super) fn record_mid_step_crash(&self, lane: Lane, text: &str) {
         self.record_event(lane, EventKind::End, text);
         let mut state = lock(&self.state);
-        state.mode = Mode::Interrupted;
+        state.mode = RecordingMode::CrashedMidStep;
         if let Some(waker) = state.step_waker.take() {
             waker.wake();
         }
     }
 
     /// Completes when a crash has interrupted the current step.
-    pub(super) fn poll_interrupted(&self, cx: &Context<'_>) -> Poll<()> {
+    pub(super) fn poll_mid_step_crash(&self, cx: &Context<'_>) -> Poll<()> {
         let mut state = lock(&self.state);
-        if state.mode == Mode::Interrupted {
+        if state.mode == RecordingMode::CrashedMidStep {
             return Poll::Ready(());
         }
         state.step_waker = Some(cx.waker().clone());
@@ -247,19 +247,19 @@ impl Journal {
     /// Unwinds the calling task, without a panic message, if its process has crashed in this step.
     ///
     /// Does nothing if the task is already unwinding, because a second panic would abort the test.
-    pub(super) fn unwind_if_interrupted(&self) {
-        if self.is_interrupted() && !std::thread::panicking() {
+    pub(super) fn unwind_if_crashed(&self) {
+        if self.has_crashed_mid_step() && !std::thread::panicking() {
             std::panic::resume_unwind(Box::new("the process has crashed"));
         }
     }
 
-    pub(super) fn is_interrupted(&self) -> bool {
-        lock(&self.state).mode == Mode::Interrupted
+    pub(super) fn has_crashed_mid_step(&self) -> bool {
+        lock(&self.state).mode == RecordingMode::CrashedMidStep
     }
 
     /// Records events and panics again, after a process that crashed in mid-step has been dropped.
-    pub(super) fn end_interruption(&self) {
-        lock(&self.state).mode = Mode::Normal;
+    pub(super) fn resume_recording(&self) {
+        lock(&self.state).mode = RecordingMode::Normal;
     }
 
     /// Adds an event of a process to the trace, the timeline and the log.
@@ -276,19 +276,19 @@ impl Journal {
         let line = format!("{prefix}{text}");
         self.update_timeline(|timeline, at| timeline.add_event(at, lane, EventKind::Output, line.clone()));
         self.add_to_trace(lane, text);
-        self.update_tally(|tally| tally.record_situations(text));
+        self.update_tally(|tally| tally.record_matching_situations(text));
         self.log_event(lane, line);
     }
 
     /// Adds a `tracing` event of a node to the timeline, and to the log as a [detail](Line::is_detail).
     pub(super) fn record_node_event(&self, lane: Lane, text: &str) {
         self.update_timeline(|timeline, at| timeline.add_event(at, lane, EventKind::Output, text.to_owned()));
-        self.update_tally(|tally| tally.record_situations(text));
+        self.update_tally(|tally| tally.record_matching_situations(text));
         self.log_detail(lane, text.to_owned());
     }
 
     /// Adds a frequent event to the trace and the timeline, and to the log as a detail.
-    pub(super) fn record_detail(&self, lane: Lane, text: &str) {
+    pub(super) fn record_frequent_event(&self, lane: Lane, text: &str) {
         self.update_timeline(|timeline, at| timeline.add_event(at, lane, EventKind::Output, text.to_owned()));
         self.add_to_trace(lane, text);
         self.log_detail(lane, text.to_owned());
@@ -308,7 +308,7 @@ impl Journal {
 
     /// Adds an event to the log only. Returns the number of its line, unless the run has failed.
     pub(super) fn log_event(&self, lane: Lane, text: String) -> Option<usize> {
-        self.push_line(Line { at: self.now(), lane, text, is_detail: false })
+        self.push_line(Line { at: self.now_ms(), lane, text, is_detail: false })
     }
 
     /// Appends text to a line of the log.
@@ -318,7 +318,7 @@ impl Journal {
 
     /// Adds an event to the log only, as a [detail](Line::is_detail).
     fn log_detail(&self, lane: Lane, text: String) {
-        self.push_line(Line { at: self.now(), lane, text, is_detail: true });
+        self.push_line(Line { at: self.now_ms(), lane, text, is_detail: true });
     }
 
     /// Adds a line, and returns its number. The log ends at the failure of the run, so later lines are dropped.
@@ -336,7 +336,7 @@ impl Journal {
 
     /// Completes the tally of a run that has ended. `effects` knows which faults have had an effect.
     pub(super) fn complete_tally(&self, effects: &Effects) {
-        let now = self.now();
+        let now = self.now_ms();
         let Outcome { started_faults, tally, .. } = &mut lock(&self.state).outcome;
         // The summary adds up the tallies of all seeds.
         tally.seed_count = 1;
@@ -358,15 +358,15 @@ impl Journal {
         self.log_event(Lane::World, format!("{}: {description}", if is_start { "begins" } else { "ends" }));
         let started_faults = &mut lock(&self.state).outcome.started_faults;
         if is_start {
-            started_faults.push(Window { begins: self.now(), ends: OPEN_ENDED, ..window.clone() });
+            started_faults.push(Window { begins: self.now_ms(), ends: OPEN_ENDED, ..window.clone() });
         } else if let Some(started) = started_faults.iter_mut().rfind(|started| started.id == window.id) {
-            started.ends = self.now();
+            started.ends = self.now_ms();
         }
     }
 
     /// Returns the name of an actor as the subject of a message, such as "host 2" or "the test".
-    pub(super) fn name_of(&self, actor: Lane) -> String {
-        self.with_plan(|plan| plan.name_of(actor))
+    pub(super) fn actor_name(&self, actor: Lane) -> String {
+        self.with_plan(|plan| plan.describe_actor(actor))
     }
 
     /// Reads or extends the plan of the run.
@@ -392,8 +392,8 @@ impl Journal {
     pub(super) fn fail_with_backtrace(&self, cause: Cause, text: String, backtrace: Option<Arc<Backtrace>>) {
         let mut state = lock(&self.state);
         // The code of a crashed process cannot fail the run, but it can still hang it.
-        if state.mode != Mode::Interrupted || cause == Cause::Watchdog {
-            state.outcome.failure.get_or_insert(RunFailure { at: self.now(), cause, text, backtrace });
+        if state.mode != RecordingMode::CrashedMidStep || cause == Cause::Watchdog {
+            state.outcome.failure.get_or_insert(RunFailure { at: self.now_ms(), cause, text, backtrace });
         }
     }
 
@@ -416,7 +416,7 @@ impl Journal {
             // The HTML timeline highlights its last event as the failure.
             timeline.add_event(self.now_ns(), state.actor, EventKind::Outcome, failure.text.clone());
         }
-        Some(Outcome { timeline, ended_at: self.now(), ..outcome })
+        Some(Outcome { timeline, ended_at_ms: self.now_ms(), ..outcome })
     }
 }
 
@@ -430,7 +430,7 @@ impl Outcome {
             tally: Tally::default(),
             plan,
             started_faults: Vec::new(),
-            ended_at: 0,
+            ended_at_ms: 0,
         }
     }
 
@@ -443,7 +443,7 @@ impl Outcome {
         self.steps.last().map_or(0, |step| step.trace_hash)
     }
 
-    pub(super) fn cause(&self) -> Option<&Cause> {
+    pub(super) fn failure_cause(&self) -> Option<&Cause> {
         self.failure.as_ref().map(|failure| &failure.cause)
     }
 }

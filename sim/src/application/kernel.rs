@@ -33,7 +33,7 @@ pub(super) enum DiskOperation {
 /// The state of a host that outlives its processes. Times are in milliseconds.
 pub(super) struct Kernel {
     /// ID of the host.
-    pub(super) id: u64,
+    pub(super) host_id: u64,
     pub(super) name: String,
     pub(super) hardware: Hardware,
     state: Mutex<State>,
@@ -58,7 +58,7 @@ struct State {
 #[derive(Clone, Copy)]
 pub(super) struct CrashTrigger {
     /// Decides which unsynced writes survive.
-    pub(super) cut: CrashMode,
+    pub(super) crash_mode: CrashMode,
     /// Whether the countdown starts only when a file is created, truncated, renamed or removed. Otherwise, frequent appends would
     /// attract almost all crashes.
     pub(super) awaits_structural_change: bool,
@@ -67,7 +67,7 @@ pub(super) struct CrashTrigger {
 }
 
 impl Kernel {
-    pub(super) fn new(id: u64, name: String, site: &Site) -> Kernel {
+    pub(super) fn new(host_id: u64, name: String, site: &Site) -> Kernel {
         let state = State {
             last_active_at: None,
             last_resource_call_at: None,
@@ -75,9 +75,9 @@ impl Kernel {
             scratch_folder: None,
             has_changed_files: false,
             crash_trigger: None,
-            latency_rng: site.seed.stream("file latency", id),
+            latency_rng: site.seed.stream("file latency", host_id),
         };
-        Kernel { id, name, hardware: Hardware::new(site.shape.store), state: Mutex::new(state) }
+        Kernel { host_id, name, hardware: Hardware::new(site.shape.store), state: Mutex::new(state) }
     }
 
     /// Records that the program sends or stores something.
@@ -133,7 +133,7 @@ impl Kernel {
     pub(super) fn random_latency(&self, site: &Site, operation: DiskOperation) -> Duration {
         let latency_max_ms = match operation {
             DiskOperation::Sync => {
-                let slow_sync_max_ms = lock(&site.node_faults).extra_sync_millis_max(self.id);
+                let slow_sync_max_ms = lock(&site.node_faults).slow_sync_millis_max(self.host_id);
                 slow_sync_max_ms.unwrap_or(SYNC_LATENCY_MAX_MS)
             }
             DiskOperation::Other => OTHER_LATENCY_MAX_MS,
@@ -166,6 +166,6 @@ impl Kernel {
             crash_trigger.changes_to_skip -= 1;
             return None;
         }
-        state.crash_trigger.take().map(|crash_trigger| crash_trigger.cut)
+        state.crash_trigger.take().map(|crash_trigger| crash_trigger.crash_mode)
     }
 }

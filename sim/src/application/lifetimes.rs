@@ -48,7 +48,7 @@ impl Lifetimes {
     }
 
     /// Checks whether the program has failed at each start. `running_process_age` is 0 if no process is running.
-    pub(super) fn has_never_started(&self, running_process_age: u64) -> bool {
+    pub(super) fn has_failed_each_start(&self, running_process_age: u64) -> bool {
         if self.unexplained_error_count == 0 || self.has_succeeded {
             return false;
         }
@@ -81,30 +81,30 @@ mod tests {
 
     #[test]
     fn program_that_fails_alike_each_time_has_never_started() {
-        assert!(after_errors(&[1], false).has_never_started(0));
-        assert!(after_errors(&[900, 20, 20], false).has_never_started(10));
-        assert!(after_errors(&[10_000, 10_004], false).has_never_started(9000));
+        assert!(after_errors(&[1], false).has_failed_each_start(0));
+        assert!(after_errors(&[900, 20, 20], false).has_failed_each_start(10));
+        assert!(after_errors(&[10_000, 10_004], false).has_failed_each_start(9000));
     }
 
     #[test]
     fn longer_process_or_a_fault_shows_that_it_may_have() {
-        assert!(!after_errors(&[3], false).has_never_started(50));
-        assert!(!after_errors(&[3000], false).has_never_started(0));
-        assert!(!after_errors(&[2, 30_000, 2], false).has_never_started(0));
-        assert!(!after_errors(&[2, 2], true).has_never_started(0));
+        assert!(!after_errors(&[3], false).has_failed_each_start(50));
+        assert!(!after_errors(&[3000], false).has_failed_each_start(0));
+        assert!(!after_errors(&[2, 30_000, 2], false).has_failed_each_start(0));
+        assert!(!after_errors(&[2, 2], true).has_failed_each_start(0));
     }
 
     #[test]
     fn process_that_a_fault_has_ended_is_no_failed_start() {
         let mut lifetimes = after_errors(&[2, 2], false);
         lifetimes.record_error(3050, Some(3000));
-        assert!(!lifetimes.has_never_started(0));
+        assert!(!lifetimes.has_failed_each_start(0));
     }
 
     #[test]
     fn start_that_a_fault_only_delays_has_still_failed() {
         let mut lifetimes = after_errors(&[2, 2], false);
         lifetimes.record_error(1500, Some(0));
-        assert!(lifetimes.has_never_started(0));
+        assert!(lifetimes.has_failed_each_start(0));
     }
 }

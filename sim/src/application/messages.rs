@@ -132,14 +132,14 @@ impl Messages {
     }
 
     /// Sends a call to a resource, or its answer.
-    pub(super) fn send_call(&self, from: Lane, to: Lane, text: String, payload: Box<dyn Payload>) {
+    pub(super) fn send_call_or_answer(&self, from: Lane, to: Lane, text: String, payload: Box<dyn Payload>) {
         let retransmit_for_ms = lock(&self.state).rng.below(CALL_RETRANSMIT_FOR_MAX_MS);
         self.send(Envelope { from, to, is_from_process: true, retransmit_for_ms, text }, payload);
     }
 
     pub(super) fn send(&self, envelope: Envelope, payload: Box<dyn Payload>) {
         let Envelope { from, to, is_from_process, retransmit_for_ms, text } = envelope;
-        let now = self.journal.now();
+        let now = self.journal.now_ms();
         let mut state = lock(&self.state);
         state.last_message_number += 1;
         let id = MessageId { number: state.last_message_number, from, to };
@@ -172,7 +172,7 @@ impl Messages {
             match message.stage {
                 Stage::Buffered if self.is_flushed(sender, message.id.number) => self.transmit(now, message),
                 Stage::Buffered if self.was_sent_by_ended_process(sender, message.id.number) => {
-                    self.give_up(message)
+                    self.fail_message(message)
                 }
                 Stage::Buffered if host_state(sender) == HostState::Paused => {
                     hosts_with_held_messages.insert(sender);
@@ -183,7 +183,7 @@ impl Messages {
                 Stage::Dropped if message.payload.is_abandoned() => {}
                 Stage::Buffered | Stage::Queued | Stage::Dropped => self.transmit(now, message),
                 Stage::InFlight if host_state(host_of(message.id.to)) == HostState::PoweredOff => {
-                    self.retransmit(now, message);
+                    self.schedule_retransmission(now, message);
                 }
                 Stage::InFlight => self.deliver(message),
             }
@@ -202,7 +202,7 @@ impl Messages {
             return;
         }
         // Messages that have already backed off are sent again within the normal interval.
-        let latest_due_at = self.journal.now() + RETRANSMIT_INTERVAL_MS;
+        let latest_due_at = self.journal.now_ms() + RETRANSMIT_INTERVAL_MS;
         let mut old_queue = core::mem::take(&mut state.queue);
         while let Some((due_at, message)) = old_queue.pop() {
             let due_at =
@@ -283,14 +283,14 @@ impl Messages {
                 let delay_ms = delay_micros.div_ceil(1000);
                 self.schedule(now + delay_ms, Message { stage: Stage::InFlight, ..message });
             }
-            NetworkOutcome::Dropped(_) => self.retransmit(now, message),
+            NetworkOutcome::Dropped(_) => self.schedule_retransmission(now, message),
         }
     }
 
     /// Schedules the next attempt for a message that was lost, unless it has expired.
-    fn retransmit(&self, now: u64, message: Message) {
+    fn schedule_retransmission(&self, now: u64, message: Message) {
         if now >= message.expires_at {
-            self.give_up(message);
+            self.fail_message(message);
             return;
         }
         // Only the messages with an even number back off.
@@ -305,17 +305,17 @@ impl Messages {
     }
 
     /// Fails a message. Its destructors belong to a sender that may have ended, so the journal ignores their events and panics.
-    fn give_up(&self, message: Message) {
+    fn fail_message(&self, message: Message) {
         self.journal.run_as_killed(message.id.from, || message.payload.fail());
     }
 
     fn deliver(&self, message: Message) {
         let Message { id, arrival_text, payload, .. } = message;
-        self.journal.step(id.to, || {
+        self.journal.run_step(id.to, || {
             self.journal.update_timeline(|timeline, at| timeline.add_arrival(at, id, arrival_text));
             if let Err(panic_message) = catch_panic(|| payload.arrive()) {
                 // The panic hook has failed the run already, unless the panic came from `resume_unwind`, which skips the hook.
-                let actor_name = self.journal.name_of(id.to);
+                let actor_name = self.journal.actor_name(id.to);
                 self.journal.fail(Cause::UNLOCATED_PANIC, format!("{actor_name} panicked:\n{panic_message}"));
             }
         });

@@ -149,7 +149,7 @@ impl Plan {
         Ok((plan, unknown_fields))
     }
 
-    pub(super) fn to_text(&self) -> String {
+    pub(super) fn to_json(&self) -> String {
         serde_json::to_string_pretty(self).expect("a plan consists of numbers and names") + "\n"
     }
 
@@ -166,7 +166,7 @@ impl Plan {
     /// Returns the name of an actor as the subject of a message, such as "host 2" or "the test".
     ///
     /// An actor is identified by its [`Lane`], which is its row in the timeline.
-    pub(super) fn name_of(&self, actor: Lane) -> String {
+    pub(super) fn describe_actor(&self, actor: Lane) -> String {
         match actor {
             Lane::Application(host) | Lane::Node(host) => match self.added_host_name(host) {
                 Some(name) => format!("host {host} ({name})"),
@@ -208,7 +208,7 @@ impl Plan {
     }
 
     /// Describes the limit of the changes that are kept for watches, if the plan sets one.
-    pub(super) fn describe_history_limit(&self) -> Option<String> {
+    pub(super) fn describe_watch_history_limit(&self) -> Option<String> {
         self.history.map(|change_count| format!("watches fall behind after {change_count} changes"))
     }
 
@@ -248,7 +248,7 @@ fn describe_invalid_fault(window: &Window, host_count: u64) -> Option<String> {
 }
 
 impl Shrink for Plan {
-    const REDUCTIONS: &'static [fn(&Plan) -> Option<Plan>] = &[without_history_limit];
+    const REDUCTIONS: &'static [fn(&Plan) -> Option<Plan>] = &[without_watch_history_limit];
 
     fn faults(&self) -> &[Window] {
         &self.faults
@@ -260,7 +260,7 @@ impl Shrink for Plan {
 }
 
 /// A step of shrinking that always applies: it returns to the default limit of the changes that are kept for watches.
-fn without_history_limit(plan: &Plan) -> Option<Plan> {
+fn without_watch_history_limit(plan: &Plan) -> Option<Plan> {
     Some(Plan { history: None, ..plan.clone() })
 }
 

@@ -49,7 +49,10 @@ impl Process {
         let thread_context = Arc::clone(context);
         let mut builder = Builder::new_current_thread();
         // A task of `spawn_blocking` runs on another thread, and takes no simulated time.
-        builder.enable_time().start_paused(true).on_thread_start(move || thread_context.enter());
+        builder
+            .enable_time()
+            .start_paused(true)
+            .on_thread_start(move || thread_context.attach_current_thread());
         seed_runtime(&mut builder, seed);
         let runtime = builder.build().expect("a runtime without IO needs nothing from the system");
         let tasks = LocalSet::new();
@@ -73,7 +76,7 @@ impl Process {
             tasks,
             main_task,
             exit,
-            started_at_ms: journal.now(),
+            started_at_ms: journal.now_ms(),
             runtime_started_at,
         }
     }
@@ -93,17 +96,18 @@ impl Process {
             tokio::select! {
                 biased;
                 () = sleep_until(step_end) => {}
-                () = poll_fn(|cx| self.journal.poll_interrupted(cx)) => {}
+                () = poll_fn(|cx| self.journal.poll_mid_step_crash(cx)) => {}
             }
             Instant::now()
         };
-        let stopped_at =
-            self.journal.step(self.lane, || self.runtime.block_on(self.tasks.run_until(run_one_millisecond)));
+        let stopped_at = self
+            .journal
+            .run_step(self.lane, || self.runtime.block_on(self.tasks.run_until(run_one_millisecond)));
         // A step that a crash has interrupted also stops at another time, but then the journal ignores failures.
         if stopped_at != step_end {
             let text = format!(
                 "{} has called `advance` or `resume` of tokio's clock; use `sleep` to let simulated time pass",
-                self.journal.name_of(self.lane)
+                self.journal.actor_name(self.lane)
             );
             self.journal.fail(Cause::Clock, text);
         }
@@ -112,18 +116,18 @@ impl Process {
         if has_main_panicked {
             // The panic hook has already reported the panic with its location, unless it came from `resume_unwind`.
             self.journal
-                .fail(Cause::UNLOCATED_PANIC, format!("{} panicked", self.journal.name_of(self.lane)));
+                .fail(Cause::UNLOCATED_PANIC, format!("{} panicked", self.journal.actor_name(self.lane)));
         }
         exit
     }
 
     /// Makes this the current runtime, without running its tasks.
-    pub(super) fn enter(&self) -> EnterGuard<'_> {
+    pub(super) fn enter_runtime(&self) -> EnterGuard<'_> {
         self.runtime.enter()
     }
 
     /// Drops all tasks, and waits for the blocking ones.
-    pub(super) fn end(self) {
+    pub(super) fn drop_tasks(self) {
         let guard = self.runtime.enter();
         drop(self.tasks);
         drop(guard);

@@ -95,7 +95,7 @@ impl<T: Send + 'static> Resource<T> {
 
     /// Changes the model at once. A program can use this to record for the test what it has seen.
     pub fn update<R>(&self, change: impl FnOnce(&mut T) -> R) -> R {
-        self.shared.context.journal.unwind_if_interrupted();
+        self.shared.context.journal.unwind_if_crashed();
         let result = change(&mut lock(&self.shared.model));
         self.shared.change_notify.notify_waiters();
         result
@@ -138,13 +138,13 @@ impl<T: Send + 'static> Resource<T> {
         // A process that has crashed sends nothing.
         let Some(caller) = journal.live_actor() else { return answer_receiver };
         let caller_host = host_of(caller);
-        context.kernel(caller_host).record_resource_call(journal.now());
+        context.kernel(caller_host).record_resource_call(journal.now_ms());
         journal.update_tally(|tally| tally.resource_call_count += 1);
         let resource_lane = Lane::Resource(name);
         let arrival_text = format!(
             "call from {} at {location}, sent at {}",
-            journal.name_of(caller),
-            format_seconds(journal.now())
+            journal.actor_name(caller),
+            format_seconds(journal.now_ms())
         );
         let resource = self.clone();
         // Each message is a closure that runs on arrival. The network drops the closure of a lost message.
@@ -161,14 +161,14 @@ impl<T: Send + 'static> Resource<T> {
                 // The caller may have stopped waiting.
                 let _ = answer_sender.send(result);
             };
-            messages.send_call(
+            messages.send_call_or_answer(
                 resource_lane,
                 caller,
                 format!("answer: {result_text}"),
                 Box::new(deliver_answer),
             );
         };
-        messages.send_call(
+        messages.send_call_or_answer(
             caller,
             resource_lane,
             format!("call of {name} at {location}"),

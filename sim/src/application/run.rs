@@ -52,7 +52,7 @@ impl Runner {
         first_outcome: Outcome,
         run_again: impl FnOnce() -> Outcome,
     ) -> Outcome {
-        let has_hung = first_outcome.cause() == Some(&Cause::Watchdog);
+        let has_hung = first_outcome.failure_cause() == Some(&Cause::Watchdog);
         if !self.settings.has_seeded_std() || has_hung {
             return first_outcome;
         }
@@ -67,7 +67,7 @@ impl Runner {
     fn run(&self, plan: Plan, fault_source: FaultSource, until_ms: u64) -> Outcome {
         let thread_builder =
             thread::Builder::new().name(format!("seed {}", plan.seed)).stack_size(STACK_BYTES);
-        let journal = Arc::new(Journal::new(plan, &self.settings.situations));
+        let journal = Arc::new(Journal::new(plan, &self.settings.required_situations));
         let (outcome_sender, outcome_receiver) = mpsc::channel();
         let settings = self.settings.clone();
         let test = Arc::clone(&self.test);
@@ -122,7 +122,7 @@ fn run_watchdog(journal: &Journal, outcome_receiver: &Receiver<Outcome>, timeout
     }
     // If the running code belongs to no live process, it is a destructor of a process that has crashed.
     let culprit = match journal.live_actor() {
-        Some(actor) => format!("a task of {}", journal.name_of(actor)),
+        Some(actor) => format!("a task of {}", journal.actor_name(actor)),
         None => "a destructor".to_owned(),
     };
     let text = format!(

@@ -55,7 +55,7 @@ impl Schedule {
         Some(FaultChange { window, is_start: true })
     }
 
-    pub(super) fn active(&self) -> &[Window] {
+    pub(super) fn active_windows(&self) -> &[Window] {
         &self.active
     }
 

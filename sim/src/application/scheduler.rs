@@ -66,8 +66,9 @@ impl Scheduler {
         let checkers = Checkers::of_unknown_workload(&shape);
         let site = Site::new(root_seed, shape, checkers, Arc::clone(&journal.trace), ip_address);
         let context = Arc::new(Context::new(site, Arc::clone(&journal), settings.install_system));
-        context.enter();
-        let new_supervisor = |host| Supervisor::new(&context, host, Some(settings.config(root_seed, host)));
+        context.attach_current_thread();
+        let new_supervisor =
+            |host| Supervisor::new(&context, host, Some(settings.node_config(root_seed, host)));
         let supervisors = (1..=settings.node_count).map(new_supervisor).collect();
         let chaos = Chaos::new(Arc::clone(&context), fault_source, settings.fault_time_max_ms());
         let world = World::new(Arc::clone(&context), chaos);
@@ -110,7 +111,7 @@ impl Scheduler {
                 return;
             }
             let journal = Arc::clone(&self.journal);
-            journal.step(Lane::World, || self.apply_controls(now));
+            journal.run_step(Lane::World, || self.apply_controls(now));
             let is_any_fault_active = self.world.controls.borrow().has_fault();
             for host in 1..=to_u64(self.supervisors.len()) {
                 let has_held_message = hosts_with_held_messages.contains(&host);
@@ -124,7 +125,7 @@ impl Scheduler {
                     return;
                 }
             }
-            let has_random_faults = self.world.controls.borrow().chaos.last_period_ends_at().is_some();
+            let has_random_faults = self.world.controls.borrow().chaos.random_faults_end_at().is_some();
             if has_random_faults {
                 ms_in_random_faults += 1;
             } else {
@@ -133,7 +134,8 @@ impl Scheduler {
             if let Some(headline) =
                 self.describe_exceeded_limit(ms_outside_random_faults, ms_in_random_faults)
             {
-                journal.step(Lane::Test, || journal.fail(Cause::Deadline, self.describe_timeout(headline)));
+                journal
+                    .run_step(Lane::Test, || journal.fail(Cause::Deadline, self.describe_timeout(headline)));
                 return;
             }
         }
@@ -146,10 +148,10 @@ impl Scheduler {
         }
         // The programs may hold the world, which would be a reference cycle. Their destructors may need a runtime.
         let programs = core::mem::take(&mut self.world.controls.borrow_mut().programs);
-        let runtime_guard = self.test_process.enter();
+        let runtime_guard = self.test_process.enter_runtime();
         drop(programs);
         drop(runtime_guard);
-        self.test_process.end();
+        self.test_process.drop_tasks();
         let power_loss = CrashMode::Lost;
         self.context.connections.end_process(TEST_HOST, power_loss);
         self.context.messages.clear();
@@ -158,7 +160,7 @@ impl Scheduler {
     /// Delivers the messages that are due. Returns the paused hosts that hold a message back.
     fn deliver_messages(&self, now: u64) -> BTreeSet<u64> {
         // The models of the resources see the clock of the test.
-        let _guard = self.test_process.enter();
+        let _guard = self.test_process.enter_runtime();
         self.context.messages.process_due(now, |host| {
             let Controls { schedule, running_hosts, .. } = &*self.world.controls.borrow();
             // A process still runs while its crash is postponed.
@@ -178,7 +180,7 @@ impl Scheduler {
         let node_count = self.context.site.shape.nodes;
         let checked_host_count = if node_count > 0 { node_count } else { self.context.host_count() };
         let has_any_started =
-            self.supervisors.iter().take(to_usize(checked_host_count)).any(Supervisor::has_started);
+            self.supervisors.iter().take(to_usize(checked_host_count)).any(Supervisor::has_spawned);
         if checked_host_count > 0 && !has_any_started {
             let has_program =
                 self.world.controls.borrow().programs.keys().any(|host| *host <= checked_host_count);
@@ -210,7 +212,7 @@ impl Scheduler {
             }
             self.journal.fail(Cause::Rule(violation.rule), text);
         }
-        if let Some(divergence) = self.context.replicas.divergence() {
+        if let Some(divergence) = self.context.divergence_checker.divergence() {
             let text = format!("the replicas have diverged: {divergence}.\n{ADVICE}");
             self.journal.fail(Cause::Rule(Rule::StateMachineSafety), text);
         }
@@ -228,7 +230,7 @@ impl Scheduler {
         let is_outside_random_faults = {
             let Controls { chaos, schedule, .. } = &mut *controls.borrow_mut();
             chaos.generate_due_faults(now, schedule);
-            chaos.last_period_ends_at().is_none()
+            chaos.random_faults_end_at().is_none()
         };
         // No borrow of the controls may last while a process is dropped, because its destructors may use the world.
         let next_change = || controls.borrow_mut().schedule.pop_due_change(now);
@@ -238,7 +240,7 @@ impl Scheduler {
         let restarting_host = controls
             .borrow()
             .schedule
-            .active()
+            .active_windows()
             .iter()
             .find_map(|window| host_restarting_at(now, window, host_count));
         for host in 1..=host_count {
@@ -285,7 +287,7 @@ impl Scheduler {
                 fault.power_loss_mode()
             };
             // A random crash may be postponed to interrupt a change of a file, but not beyond the end of the random faults.
-            let due_at = match self.world.controls.borrow().chaos.last_period_ends_at() {
+            let due_at = match self.world.controls.borrow().chaos.random_faults_end_at() {
                 Some(random_faults_end_at) if !is_scripted(window) => {
                     random_faults_end_at.min(now + CRASH_DELAY_MAX_MS)
                 }
@@ -342,7 +344,7 @@ impl Scheduler {
         if controls.programs.is_empty() {
             lines.push("It has not called `World::start`.".to_owned());
         }
-        for window in controls.schedule.active() {
+        for window in controls.schedule.active_windows() {
             let fault = self.journal.with_plan(|plan| plan.describe_fault(&window.fault));
             lines.push(format!("A fault is still active: {fault}."));
         }

@@ -26,7 +26,7 @@ pub(super) const ANY_PORT: u16 = 0;
 const FAULT_TIME_PER_DEADLINE: u64 = 10;
 
 /// Changes the configuration of a node.
-pub(super) type Configure = Arc<dyn Fn(&mut Config) + Send + Sync>;
+pub(super) type ConfigChange = Arc<dyn Fn(&mut Config) + Send + Sync>;
 
 /// What all runs of a test have in common.
 #[derive(Clone)]
@@ -34,13 +34,13 @@ pub(super) struct Settings {
     /// Number of nodes, whether they run or not.
     pub(super) node_count: u64,
     /// Applied in this order to the initial configuration of each node.
-    pub(super) config_changes: Vec<Configure>,
+    pub(super) config_changes: Vec<ConfigChange>,
     /// Simulated time in which the test must end, without the time of its random faults.
     pub(super) deadline: Duration,
     /// Real time after which a run that makes no progress fails.
     pub(super) watchdog_timeout: Duration,
     /// The texts of [`Simulation::sometimes`](super::Simulation::sometimes). Each must occur in an event of some seed.
-    pub(super) situations: Vec<String>,
+    pub(super) required_situations: Vec<String>,
     /// Gives the standard library simulated clocks and entropy. `None` unless the test uses the crate `rivven-seeded-std`.
     pub(super) install_system: Option<InstallSystem>,
 }
@@ -61,7 +61,7 @@ impl Settings {
     /// # Panics
     ///
     /// If the test has made the configuration invalid, or has changed the identity or the peers of the node.
-    pub(super) fn config(&self, seed: Seed, host: u64) -> Config {
+    pub(super) fn node_config(&self, seed: Seed, host: u64) -> Config {
         let addresses = Vec::from_iter((1..=self.node_count).map(advertised_address));
         let original_config = initial_config(seed, host, &addresses);
         let mut config = original_config.clone();
@@ -82,7 +82,7 @@ impl Settings {
 
     /// Returns the [`default_shape`] of the cluster, with bounds on the Raft timing of all nodes for the checkers.
     pub(super) fn shape(&self, seed: Seed) -> Shape {
-        let timings = Vec::from_iter((1..=self.node_count).map(|node| self.config(seed, node).timing));
+        let timings = Vec::from_iter((1..=self.node_count).map(|node| self.node_config(seed, node).timing));
         let election_min = timings.iter().map(|timing| timing.election_timeout.start).min();
         let election_max = timings.iter().map(|timing| timing.election_timeout.end).max();
         let heartbeat_min = timings.iter().map(|timing| timing.heartbeat_interval).min();
@@ -132,7 +132,7 @@ pub(super) fn default_shape(node_count: u64) -> Shape {
 
 /// Returns the host name and the port at which peers and clients reach a node.
 pub(super) fn advertised_address(node: u64) -> PeerName {
-    Names::default().advertised_by(node).name()
+    Names::default().address_advertised_by(node).to_peer_name()
 }
 
 /// Returns the IP address of a host. The test and the resources are on host 0.

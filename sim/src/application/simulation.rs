@@ -13,8 +13,8 @@ use rivven_cluster::primitives::lock;
 
 use super::difference;
 use super::explanation::Explanation;
-use super::failure::{Failure, FaultOrigin, describe_file};
-use super::invocation::{Invocation, selected_plan, selected_seeds};
+use super::failure::{Failure, FaultOrigin, describe_path_or_error};
+use super::invocation::{Invocation, plan_from_environment, seeds_from_environment};
 use super::journal::{Cause, Outcome};
 use super::plan::{Plan, PlanError, is_scripted};
 use super::run::{NO_TIME_LIMIT, Runner};
@@ -77,7 +77,7 @@ impl Simulation {
             config_changes: Vec::new(),
             deadline: Duration::from_secs(120),
             watchdog_timeout: Duration::from_secs(30),
-            situations: Vec::new(),
+            required_situations: Vec::new(),
             install_system: None,
         };
         Simulation { settings, seeds: 0..20, plan: None }
@@ -133,7 +133,7 @@ impl Simulation {
     pub fn sometimes(mut self, situation: impl Into<String>) -> Simulation {
         let situation = situation.into();
         assert!(!situation.is_empty(), "every event contains the empty text, so it would check nothing");
-        self.settings.situations.push(situation);
+        self.settings.required_situations.push(situation);
         self
     }
 
@@ -214,7 +214,7 @@ impl Simulation {
             };
             return Ok(summary);
         }
-        if let Some((path, text)) = selected_plan() {
+        if let Some((path, text)) = plan_from_environment() {
             return replay_plan_file(&runner, &path, &text, invocation);
         }
         run_seeds(&runner, self.seeds, invocation)
@@ -273,7 +273,7 @@ fn replay_plan(
     let has_started_planned_fault = outcome.started_faults.iter().any(|fault| !is_scripted(fault));
     let has_missed_all_faults = !plan.faults.is_empty() && !has_started_planned_fault;
     // A test that ends this early may not even have started its programs, which says nothing about the plan.
-    let has_no_relevant_failure = matches!(outcome.cause(), None | Some(Cause::NeverStarted));
+    let has_no_relevant_failure = matches!(outcome.failure_cause(), None | Some(Cause::NeverStarted));
     if has_missed_all_faults && has_no_relevant_failure {
         return Ok(None);
     }
@@ -283,7 +283,7 @@ fn replay_plan(
     if matches!(origin, FaultOrigin::File(_)) {
         save_log(&outcome, &format!("seed-{}-replay", plan.seed), invocation);
     }
-    let mut summary = Summary::new(&runner.settings.situations);
+    let mut summary = Summary::new(&runner.settings.required_situations);
     summary.add(&outcome);
     Ok(Some(summary))
 }
@@ -291,7 +291,7 @@ fn replay_plan(
 /// Runs the seeds that `RIVVEN_SEED` selects, or else `test_seeds`, and checks that they reach all situations.
 fn run_seeds(runner: &Runner, test_seeds: Range<u64>, invocation: &Invocation) -> Result<Summary, Failure> {
     let seed_count = |seeds: &Range<u64>| seeds.end - seeds.start;
-    let seed_override = selected_seeds();
+    let seed_override = seeds_from_environment();
     let is_single_seed_selected = seed_override.as_ref().is_some_and(|seeds| seed_count(seeds) == 1);
     let seeds = seed_override.unwrap_or(test_seeds.clone());
     // With fewer seeds than the test asks for, a situation may be missed by chance.
@@ -302,7 +302,7 @@ fn run_seeds(runner: &Runner, test_seeds: Range<u64>, invocation: &Invocation) -
             save_log(outcome, &format!("seed-{}", outcome.plan.seed), invocation);
         }
     };
-    let summary = sweep(runner, seeds, &on_pass).map_err(|outcome| {
+    let summary = run_seeds_until_failure(runner, seeds, &on_pass).map_err(|outcome| {
         Failure::new(&Explanation::of_seed(runner, *outcome), &FaultOrigin::Seed, invocation)
     })?;
     if has_enough_seeds && let Some(failure) = Failure::of_unreached_situations(&summary, &plan_of_first_seed)
@@ -313,14 +313,14 @@ fn run_seeds(runner: &Runner, test_seeds: Range<u64>, invocation: &Invocation) -
 }
 
 /// Runs seeds in parallel until one fails. The error is the outcome of the lowest seed that has failed.
-fn sweep(
+fn run_seeds_until_failure(
     runner: &Runner,
     seeds: Range<u64>,
     on_pass: &(dyn Fn(&Outcome) + Sync),
 ) -> Result<Summary, Box<Outcome>> {
     let first_seed = seeds.start;
     let failed_runs = Mutex::new(Vec::new());
-    let summary = Mutex::new(Summary::new(&runner.settings.situations));
+    let summary = Mutex::new(Summary::new(&runner.settings.required_situations));
     for_each_seed(seeds, UNSHARDED, cpu_count(), |seed| {
         let mut outcome = runner.run_seed(seed);
         // The first run of a process is *cold*: it initializes lazy statics, and can therefore differ from later runs.
@@ -330,8 +330,11 @@ fn sweep(
         // If the first seed still passes, it runs once more, to check that the application is deterministic.
         if seed == first_seed && outcome.failure.is_none() {
             let second_run = runner.run_seed(seed);
-            lock(&summary).nondeterminism =
-                difference::describe(&outcome, &second_run, runner.settings.has_seeded_std());
+            lock(&summary).nondeterminism = difference::describe_first_difference(
+                &outcome,
+                &second_run,
+                runner.settings.has_seeded_std(),
+            );
             outcome = second_run;
         }
         let has_passed = outcome.failure.is_none();
@@ -351,8 +354,8 @@ fn sweep(
 }
 
 fn save_log(outcome: &Outcome, file_stem: &str, invocation: &Invocation) {
-    let write_result = invocation.save(&format!("{file_stem}.log"), &outcome.log_text());
-    eprintln!("Log: {}", describe_file(&write_result));
+    let write_result = invocation.write_file(&format!("{file_stem}.log"), &outcome.log_text());
+    eprintln!("Log: {}", describe_path_or_error(&write_result));
 }
 
 impl fmt::Debug for Simulation {

@@ -16,7 +16,7 @@ use super::process::{Exit, Process};
 use super::settings::ip_address;
 use super::world::{Program, RESTART_DELAY_MS};
 use crate::kit::faults::{CrashMode, FaultKind, Window};
-use crate::kit::report::{Kind, Lane};
+use crate::kit::report::{EventKind, Lane};
 use crate::kit::runtime::choice::pick;
 
 /// Time for which a process may run after SIGTERM. It exceeds the longest shutdown of a node.
@@ -53,7 +53,7 @@ struct ExitError {
 /// A crash that is postponed, so that it can interrupt a change of a file.
 struct PendingCrash {
     /// The fault that causes the crash.
-    window: Window,
+    fault_window: Window,
     /// Which unsynced writes survive.
     crash_mode: CrashMode,
     /// Time at which the process crashes even without such a change.
@@ -90,7 +90,7 @@ impl Supervisor {
     }
 
     /// Returns whether the host has had a process.
-    pub(super) fn has_started(&self) -> bool {
+    pub(super) fn has_spawned(&self) -> bool {
         self.process_count > 0
     }
 
@@ -104,7 +104,7 @@ impl Supervisor {
             return;
         }
         self.process_count += 1;
-        self.journal.record_event(self.lane(), Kind::Start, "the process starts");
+        self.journal.record_event(self.lane(), EventKind::Start, "the process starts");
         if self.process_count > 1 {
             self.journal.update_tally(|tally| tally.restart_count += 1);
         }
@@ -139,10 +139,10 @@ impl Supervisor {
         running.age_ms += 1;
         let exit = running.process.step(now);
         // A change of a file may have triggered the pending crash during this step.
-        if self.pending_crash.is_some() && self.journal.is_interrupted() {
+        if self.pending_crash.is_some() && self.journal.has_crashed_mid_step() {
             self.complete_crash();
             // Recording resumes only now, because a blocking task may unwind until its process has been dropped.
-            self.journal.end_interruption();
+            self.journal.resume_recording();
             return;
         }
         self.kernel.complete_disk_operations();
@@ -158,13 +158,13 @@ impl Supervisor {
                 }
                 self.finish_exited_process(now, &format!("the process exits with an error: {error}"));
                 // A situation is a text that `Simulation::sometimes` requires to occur in some run.
-                self.journal.update_tally(|tally| tally.record_situations(&error));
+                self.journal.update_tally(|tally| tally.record_matching_situations(&error));
                 self.last_error = Some(ExitError { exited_at: now, message: error });
             }
             None if running.ms_since_sigterm.is_some_and(|elapsed_ms| elapsed_ms > GRACE_PERIOD_MS) => {
                 let text = format!(
                     "the process of {} still runs {} s after SIGTERM",
-                    self.journal.name_of(self.lane()),
+                    self.journal.actor_name(self.lane()),
                     GRACE_PERIOD_MS / 1000
                 );
                 self.journal.fail(Cause::Shutdown, text);
@@ -179,8 +179,8 @@ impl Supervisor {
         running.age_at_first_fault_ms.get_or_insert(running.age_ms);
         if !running.is_paused {
             running.is_paused = true;
-            self.journal.record_event(self.lane(), Kind::Input, "the pause takes effect");
-            lock(&self.context.site.node_faults).count_effect(self.kernel.id, FaultKind::Pause);
+            self.journal.record_event(self.lane(), EventKind::Input, "the pause takes effect");
+            lock(&self.context.site.node_faults).count_effect(self.kernel.host_id, FaultKind::Pause);
         }
     }
 
@@ -194,11 +194,11 @@ impl Supervisor {
         running.ms_since_sigterm = Some(0);
         let has_handler = running.host.send_sigterm();
         if has_handler {
-            self.journal.record_event(lane, Kind::Input, "SIGTERM");
+            self.journal.record_event(lane, EventKind::Input, "SIGTERM");
         } else {
             self.journal.record_event(
                 lane,
-                Kind::End,
+                EventKind::End,
                 "SIGTERM kills the process, which has no handler for it",
             );
             self.kill(CrashMode::Killed);
@@ -212,17 +212,17 @@ impl Supervisor {
     pub(super) fn crash(&mut self, fault_window: &Window, crash_mode: CrashMode, due_at: u64) {
         // An earlier crash that is still pending happens first.
         self.complete_crash();
-        self.pending_crash = Some(PendingCrash { window: fault_window.clone(), crash_mode, due_at });
+        self.pending_crash = Some(PendingCrash { fault_window: fault_window.clone(), crash_mode, due_at });
         let mut rng = self.context.site.seed.stream("crash", fault_window.id);
         let can_postpone =
-            self.is_running() && self.kernel.has_changed_files() && self.journal.now() < due_at;
+            self.is_running() && self.kernel.has_changed_files() && self.journal.now_ms() < due_at;
         if can_postpone && rng.chance(3, 4) {
             // A structural change creates, truncates, renames or removes a file.
             let awaits_structural_change = rng.chance(2, 3);
             // 0 and 1 are listed twice, so that the first two changes are interrupted most often.
             let changes_to_skip = *pick(&mut rng, &[0, 0, 1, 1, 2, 3, 4]);
             self.kernel.set_crash_trigger(Some(CrashTrigger {
-                cut: crash_mode,
+                crash_mode,
                 awaits_structural_change,
                 changes_to_skip,
             }));
@@ -242,17 +242,17 @@ impl Supervisor {
 
     /// Carries out the pending crash, if there is one.
     fn complete_crash(&mut self) {
-        let Some(PendingCrash { window: fault_window, crash_mode, .. }) = self.pending_crash.take() else {
+        let Some(PendingCrash { fault_window, crash_mode, .. }) = self.pending_crash.take() else {
             return;
         };
         self.kernel.set_crash_trigger(None);
         if self.is_running() {
-            self.journal.record_event(self.lane(), Kind::End, "the process crashes");
+            self.journal.record_event(self.lane(), EventKind::End, "the process crashes");
             let node_faults = lock(&self.context.site.node_faults);
             lock(&node_faults.effects).record(fault_window.id, fault_window.fault.kind());
         }
         self.kill(crash_mode);
-        self.context.messages.discard_unsent(self.kernel.id);
+        self.context.messages.discard_unsent(self.kernel.host_id);
     }
 
     /// Describes how the program has failed at each start, if it has.
@@ -263,10 +263,10 @@ impl Supervisor {
             // An age of 0 outlives no error, so the earlier processes alone decide.
             None => 0,
         };
-        if !self.lifetimes.has_never_started(running_age_ms) {
+        if !self.lifetimes.has_failed_each_start(running_age_ms) {
             return None;
         }
-        let host_name = self.journal.name_of(self.lane());
+        let host_name = self.journal.actor_name(self.lane());
         Some(format!(
             "the program of {host_name} has never started: it returns an error each time, even without a fault:\n{error}"
         ))
@@ -274,15 +274,15 @@ impl Supervisor {
 
     /// Describes what may be wrong with the host.
     pub(super) fn describe_problems(&self) -> Vec<String> {
-        let host_name = self.journal.name_of(self.lane());
+        let host_name = self.journal.actor_name(self.lane());
         let mut lines = Vec::new();
         if let Some(running) = &self.running_process {
             if let Some(reason) = running.host.halt_reason() {
                 lines.push(format!(
                     "Node {} has halted ({reason}), but its process still runs. Wait for `RaftNode::stopped`, and return.",
-                    self.kernel.id
+                    self.kernel.host_id
                 ));
-            } else if let Some(idle_since) = self.kernel.idle_since(self.journal.now()) {
+            } else if let Some(idle_since) = self.kernel.idle_since(self.journal.now_ms()) {
                 let time = format_seconds(idle_since);
                 lines.push(format!(
                     "Since {time}, {host_name} has made no `Resource::call`, and no write with `net` or `fs`."
@@ -306,34 +306,34 @@ impl Supervisor {
         if let Some(running) = &self.running_process {
             self.lifetimes.record_kill(running.age_ms);
         }
-        self.crash_disk(crash_mode);
+        self.detach_disk(crash_mode);
         let journal = Arc::clone(&self.journal);
         journal.run_as_killed(self.lane(), || self.drop_process(crash_mode));
     }
 
     /// Drops a process whose `main` has returned, and delays the next start.
     fn finish_exited_process(&mut self, now: u64, event_text: &str) {
-        self.journal.record_event(self.lane(), Kind::End, event_text);
+        self.journal.record_event(self.lane(), EventKind::End, event_text);
         let journal = Arc::clone(&self.journal);
         // Unlike after a crash, everything that the process has sent leaves the host.
-        self.context.messages.flush(self.kernel.id);
+        self.context.messages.flush(self.kernel.host_id);
         // The destructors of its tasks can still flush their files.
-        journal.step(self.lane(), || journal.run_as_exiting(|| self.drop_process(WITHOUT_POWER_LOSS)));
+        journal.run_step(self.lane(), || journal.run_as_exiting(|| self.drop_process(WITHOUT_POWER_LOSS)));
         self.kernel.complete_disk_operations();
-        self.crash_disk(WITHOUT_POWER_LOSS);
+        self.detach_disk(WITHOUT_POWER_LOSS);
         self.delay_restart(now);
     }
 
     /// Takes the disk away from the process that ends. `crash_mode` decides which unsynced writes survive.
-    fn crash_disk(&self, crash_mode: CrashMode) {
-        self.kernel.hardware.cut(crash_mode, self.process_seed().stream("cut", self.journal.now()));
+    fn detach_disk(&self, crash_mode: CrashMode) {
+        self.kernel.hardware.crash(crash_mode, self.process_seed().stream("cut", self.journal.now_ms()));
     }
 
     fn drop_process(&mut self, crash_mode: CrashMode) {
-        let host_id = self.kernel.id;
+        let host_id = self.kernel.host_id;
         self.context.connections.end_process(host_id, crash_mode);
         if let Some(RunningProcess { process, .. }) = self.running_process.take() {
-            self.context.site.network.datagrams.end_process(ip_address(host_id), || process.end());
+            self.context.site.network.datagrams.end_process(ip_address(host_id), || process.drop_tasks());
         }
     }
 
@@ -344,11 +344,11 @@ impl Supervisor {
 
     /// Returns the seed of the latest process.
     fn process_seed(&self) -> Seed {
-        self.context.site.seed.child("host", self.kernel.id).child("process", self.process_count)
+        self.context.site.seed.child("host", self.kernel.host_id).child("process", self.process_count)
     }
 
     /// Returns the lane that identifies the program of this host in the journal and the timeline.
     fn lane(&self) -> Lane {
-        Lane::Application(self.kernel.id)
+        Lane::Application(self.kernel.host_id)
     }
 }

@@ -46,7 +46,7 @@ impl System {
     /// Returns the simulated time since the start of the run.
     #[must_use]
     pub fn elapsed(&self) -> Duration {
-        Duration::from_millis(self.journal.now())
+        Duration::from_millis(self.journal.now_ms())
     }
 
     /// Returns the time since 1970 on the wall clock of the nodes.
@@ -58,7 +58,7 @@ impl System {
 
     /// Fills a buffer with random bytes that follow from the seed.
     pub fn fill(&self, bytes: &mut [u8]) {
-        let now_ms = self.journal.now();
+        let now_ms = self.journal.now_ms();
         let mut entropy = lock(&self.entropy);
         if entropy.millisecond != now_ms {
             *entropy = Entropy::new(self.seed, now_ms);

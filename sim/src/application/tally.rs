@@ -38,7 +38,7 @@ impl Tally {
     }
 
     /// Records the situations that an event reaches. This is for the tally of a single run, which counts each at most once.
-    pub(super) fn record_situations(&mut self, event_text: &str) {
+    pub(super) fn record_matching_situations(&mut self, event_text: &str) {
         for situation in &mut self.situations {
             if situation.seed_count == 0 && event_text.contains(&situation.text) {
                 situation.seed_count = 1;

@@ -73,7 +73,7 @@ pub(super) struct Controls {
 impl Controls {
     /// Checks whether a fault is active, or the test keeps a host down.
     pub(super) fn has_fault(&self) -> bool {
-        !self.schedule.active().is_empty() || !self.stopped_hosts.is_empty()
+        !self.schedule.active_windows().is_empty() || !self.stopped_hosts.is_empty()
     }
 }
 
@@ -165,7 +165,7 @@ impl World {
     /// Returns the simulated time since the start of the run, like [`Host::now`].
     #[must_use]
     pub fn now(&self) -> Duration {
-        Duration::from_millis(self.context.journal.now())
+        Duration::from_millis(self.context.journal.now_ms())
     }
 
     /// Returns a random number that follows from the seed.
@@ -288,14 +288,14 @@ impl World {
         for host in fault.nodes() {
             self.assert_exists(host);
         }
-        self.controls.borrow_mut().schedule.add_scripted(self.context.journal.now(), OPEN_ENDED, fault);
+        self.controls.borrow_mut().schedule.add_scripted(self.context.journal.now_ms(), OPEN_ENDED, fault);
     }
 
     /// Ends any scripted pause of a host, and applies a fault that keeps the host down until its supervisor restarts it.
     #[track_caller]
     fn schedule_crash(&self, host: u64, fault: Fault) {
         self.resume(host);
-        let now = self.context.journal.now();
+        let now = self.context.journal.now_ms();
         let mut controls = self.controls.borrow_mut();
         let restart_delay_ms =
             controls.restart_delay_rng.between(RESTART_DELAY_MS.start, RESTART_DELAY_MS.end);
@@ -304,7 +304,7 @@ impl World {
 
     fn end_scripted_faults(&self, is_selected: impl Fn(&Fault) -> bool) {
         let should_end = |window: &Window| is_scripted(window) && is_selected(&window.fault);
-        self.controls.borrow_mut().schedule.end_faults(self.context.journal.now(), should_end);
+        self.controls.borrow_mut().schedule.end_faults(self.context.journal.now_ms(), should_end);
     }
 
     #[track_caller]

@@ -8,13 +8,13 @@ use rivven_sim::components::{MarkCounts, Outcome};
 use rivven_sim::kit::search::{UNSHARDED, cpu_count, for_each_seed};
 
 use super::Status;
-use super::hunt::hunt_sequentially;
+use super::hunt::find_first_failing_seed;
 
 /// Every 16th seed runs twice to check determinism, if its world has a trace.
 const DETERMINISM_CHECK_INTERVAL: u64 = 16;
 
 /// The trace hash in the [`Outcome`] of a world that records no trace.
-const NO_TRACE: u64 = 0;
+const NO_TRACE_HASH: u64 = 0;
 
 /// Runs one seed: `run_seed(seed, verbose)`. A verbose run prints what happens.
 type RunSeed<'a> = &'a (dyn Fn(u64, bool) -> Outcome + Sync);
@@ -92,8 +92,8 @@ impl SeedArguments {
         std::panic::set_hook(Box::new(|_| {}));
         if self.narrate {
             let outcome = component.run_verbosely(first_seed);
-            if outcome.trace != NO_TRACE {
-                println!("trace-hash: {:016x}", outcome.trace);
+            if outcome.trace_hash != NO_TRACE_HASH {
+                println!("trace-hash: {:016x}", outcome.trace_hash);
             }
             let failure = outcome.violation.map(|violation| Failure { seed: first_seed, violation });
             print_failures(component, failure.as_slice());
@@ -101,7 +101,7 @@ impl SeedArguments {
         }
         let seeds = super::seed_range(first_seed, seed_count)?;
         if self.hunt.is_some() {
-            let hunt_result = hunt_sequentially(seeds, |seed| component.run_quietly(seed).violation);
+            let hunt_result = find_first_failing_seed(seeds, |seed| component.run_quietly(seed).violation);
             return hunt_result.print();
         }
         let started_at = Instant::now();
@@ -109,7 +109,7 @@ impl SeedArguments {
         for_each_seed(seeds, UNSHARDED, self.jobs.unwrap_or_else(cpu_count), |seed| {
             let mut outcome = component.run_quietly(seed);
             let should_check_determinism =
-                outcome.trace != NO_TRACE && seed.is_multiple_of(DETERMINISM_CHECK_INTERVAL);
+                outcome.trace_hash != NO_TRACE_HASH && seed.is_multiple_of(DETERMINISM_CHECK_INTERVAL);
             if should_check_determinism && component.run_quietly(seed) != outcome {
                 outcome.violation = Some("a second run of this seed differs".to_owned());
             }

@@ -7,7 +7,7 @@ use rivven_sim::kit::search::explore::{Explored, SmallWorld, explore};
 use rivven_sim::{replicas, swim};
 
 use super::Status;
-use super::hunt::hunt_sequentially;
+use super::hunt::find_first_failing_seed;
 
 /// The arguments of `explore`.
 #[derive(clap::Args)]
@@ -54,11 +54,11 @@ pub fn run(arguments: &Arguments) -> Result<Status, String> {
     match arguments.world {
         SmallWorldKind::Replicas => {
             let budgets = select_budgets(&arguments.allow, &replicas::small::BUDGETS, replica_limit_mut)?;
-            explore_budgets(arguments, &budgets, replicas::small::Small::new)
+            explore_budgets(arguments, &budgets, replicas::small::SmallReplicaSet::new)
         }
         SmallWorldKind::Members => {
             let budgets = select_budgets(&arguments.allow, &swim::small::BUDGETS, member_limit_mut)?;
-            explore_budgets(arguments, &budgets, swim::small::Small::new)
+            explore_budgets(arguments, &budgets, swim::small::SmallCluster::new)
         }
     }
 }
@@ -76,7 +76,7 @@ fn explore_budgets<B: Copy + core::fmt::Debug, W: SmallWorld>(
         let requested_count = arguments.seeds.unwrap_or(budget_count);
         let requested_end = arguments.from.saturating_add(requested_count);
         let budget_numbers = arguments.from..requested_end.min(budget_count + 1);
-        let result = hunt_sequentially(budget_numbers, |budget_number| {
+        let result = find_first_failing_seed(budget_numbers, |budget_number| {
             let budget = budgets[to_usize(budget_number - 1)];
             explore(&new_world(budget), states_max).violation.map(|(_events, message)| message)
         });

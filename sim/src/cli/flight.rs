@@ -71,7 +71,7 @@ pub fn replay_and_print(
         command = format!("{command} --branch {input_number} --then {}", arguments.then);
     }
     let title = format!("flight recording of node {}", flight.node());
-    Ok(ReplayResult { has_passed, caption: Caption { title, command, about: lines, verdict } })
+    Ok(ReplayResult { has_passed, caption: Caption { title, command, summary_lines: lines, verdict } })
 }
 
 fn load_flight(path: &Path) -> Result<Flight, String> {
@@ -98,9 +98,14 @@ fn describe_recording(path: &Path, flight: &Flight) -> Vec<String> {
 }
 
 fn describe_replay(flight: &Flight, replayed: &ReplayOutcome) -> Vec<String> {
-    let ReplayOutcome { ending, steps: step_count, matching_output_count, missing_result_count } = replayed;
+    let ReplayOutcome {
+        ending,
+        replayed_step_count: step_count,
+        matching_output_count,
+        missing_result_count,
+    } = replayed;
     let headline = match ending {
-        Ending::Same => {
+        Ending::Identical => {
             format!("the replay matches the recording: {matching_output_count} outputs in {step_count} steps")
         }
         Ending::PanickedAgain(text) => {
@@ -119,7 +124,7 @@ fn describe_replay(flight: &Flight, replayed: &ReplayOutcome) -> Vec<String> {
         Ending::Differs(step_index, difference) => {
             format!("step {step_index} of {} DIFFERS\n{difference}", flight.steps.len())
         }
-        Ending::Broken(step_index, text) => {
+        Ending::NodeFailed(step_index, text) => {
             format!("step {step_index} of {}: BROKEN: {text}", flight.steps.len())
         }
     };
@@ -135,7 +140,7 @@ fn describe_replay(flight: &Flight, replayed: &ReplayOutcome) -> Vec<String> {
 /// Returns the violation that the report highlights, or `None` if the replay matches a recording without a panic.
 fn replay_verdict(flight: &Flight, replayed: &ReplayOutcome) -> Option<Verdict> {
     let (rule, text) = match &replayed.ending {
-        Ending::Same => return None,
+        Ending::Identical => return None,
         Ending::PanicNotReproduced => {
             ("panic", "the recorded node panicked, but the replay does not".to_owned())
         }
@@ -144,7 +149,7 @@ fn replay_verdict(flight: &Flight, replayed: &ReplayOutcome) -> Option<Verdict> 
         Ending::Differs(step_index, difference) => {
             ("determinism", format!("step {step_index}: {}", truncated_debug(&difference.found)))
         }
-        Ending::Broken(step_index, text) => ("invariant", format!("step {step_index}: {text}")),
+        Ending::NodeFailed(step_index, text) => ("invariant", format!("step {step_index}: {text}")),
     };
     Some(Verdict { rule: rule.to_owned(), text })
 }
@@ -152,7 +157,7 @@ fn replay_verdict(flight: &Flight, replayed: &ReplayOutcome) -> Option<Verdict> 
 fn describe_branch(branched: &BranchOutcome, input_number: usize) -> Vec<String> {
     let BranchOutcome {
         omitted_input,
-        at: omitted_at,
+        omitted_at,
         divergence,
         empty_read_count,
         violation,
@@ -166,7 +171,7 @@ fn describe_branch(branched: &BranchOutcome, input_number: usize) -> Vec<String>
     )];
     match divergence {
         None => lines.push("all outputs match the recording".to_owned()),
-        Some(Divergence { at: diverged_at, replayed_output, recorded_output }) => {
+        Some(Divergence { diverged_at, replayed_output, recorded_output }) => {
             let describe_output =
                 |output: &Option<_>| output.as_ref().map_or("nothing".to_owned(), truncated_debug);
             lines.push(format!("the outputs first differ at {:.3} s", diverged_at.as_secs_f64()));

@@ -75,7 +75,7 @@ pub fn run(arguments: &Arguments) -> Result<Status, String> {
                 let report = run_scenario(&Scenario { seed, ..planned_scenario.clone() });
                 report.violation.map(|violation| violation.rule.to_string())
             };
-            let result = hunt_sequentially(seeds, violated_rule);
+            let result = find_first_failing_seed(seeds, violated_rule);
             let failing_scenario = result.seed.map(|seed| Scenario { seed, ..planned_scenario });
             HuntResult { scenario: failing_scenario, ..result }
         }
@@ -111,7 +111,7 @@ fn hunt_generated_scenarios(config: SweepConfig) -> HuntResult {
     let mut result = HuntResult {
         seeds: summary.seeds,
         seconds: started_at.elapsed().as_secs_f64(),
-        processor_seconds: processor_seconds(),
+        processor_seconds: process_cpu_seconds(),
         ..HuntResult::default()
     };
     if let Some((seed, violation)) = summary.violations.first() {
@@ -124,7 +124,7 @@ fn hunt_generated_scenarios(config: SweepConfig) -> HuntResult {
 }
 
 /// Runs seeds one by one until one fails. `run_seed` returns the violation of a seed, whose first line names the invariant.
-pub fn hunt_sequentially(seeds: Range<u64>, run_seed: impl Fn(u64) -> Option<String>) -> HuntResult {
+pub fn find_first_failing_seed(seeds: Range<u64>, run_seed: impl Fn(u64) -> Option<String>) -> HuntResult {
     // Panics are reported as violations, so they are not printed.
     std::panic::set_hook(Box::new(|_| {}));
     let started_at = Instant::now();
@@ -138,7 +138,7 @@ pub fn hunt_sequentially(seeds: Range<u64>, run_seed: impl Fn(u64) -> Option<Str
         }
     }
     result.seconds = started_at.elapsed().as_secs_f64();
-    result.processor_seconds = processor_seconds();
+    result.processor_seconds = process_cpu_seconds();
     result
 }
 
@@ -155,7 +155,7 @@ impl HuntResult {
 }
 
 /// Returns the CPU time of this process in seconds.
-fn processor_seconds() -> f64 {
+fn process_cpu_seconds() -> f64 {
     use rustix::time::{ClockId, clock_gettime};
     Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default().as_secs_f64()
 }

@@ -86,7 +86,7 @@ fn describe_run(arguments: &Arguments, scenario: &Scenario, report: &Report, eve
     Caption {
         title: format!("seed {seed} in the {world} world"),
         command: replay_command,
-        about: description_lines,
+        summary_lines: description_lines,
         verdict,
     }
 }

@@ -104,7 +104,7 @@ fn run_and_print(
         let mut file = create_file(path)?;
         // The simulated application formats the commands and their results.
         let app = DefaultApp::new(&scenario.shape);
-        let write_result = report.history.write(&app, &mut file).and_then(|()| file.flush());
+        let write_result = report.history.write_json_lines(&app, &mut file).and_then(|()| file.flush());
         write_result.map_err(|error| format!("cannot write {}: {error}", path.display()))?;
     }
     print_report(scenario, &report, replay_command);

@@ -200,11 +200,11 @@ pub fn print_summary(summary: &Summary, config: &SweepConfig, elapsed: Duration,
         "commands: {} acknowledged, {} failed, {} unknown",
         command_counts.done, command_counts.failed, command_counts.unknown
     );
-    let mark_count = Mark::ALL.iter().filter(|mark| mark.is_of(config.world)).count();
+    let mark_count = Mark::ALL.iter().filter(|mark| mark.is_reachable_in(config.world)).count();
     let reached_mark_count = mark_count - summary.unreached_marks(config.world).len();
-    let checked_rule_count = Rule::ALL.iter().filter(|rule| summary.tally.judged(**rule).runs > 0).count();
+    let checked_rule_count = Rule::ALL.iter().filter(|rule| summary.tally.checks_of(**rule).runs > 0).count();
     let applied_exemption_count =
-        Exemption::ALL.iter().filter(|exemption| summary.tally.exempted(**exemption).runs > 0).count();
+        Exemption::ALL.iter().filter(|exemption| summary.tally.uses_of(**exemption).runs > 0).count();
     println!(
         "coverage: {reached_mark_count} of {mark_count} marks, {checked_rule_count} of {} invariants; \
          {applied_exemption_count} exemptions applied (see --tables)",
@@ -224,8 +224,8 @@ fn print_tables(summary: &Summary, world: WorldKind) {
         println!("  {:<18} {:>12}", kind.name(), summary.effects.of(*kind));
     }
     println!("coverage marks:");
-    for mark in Mark::ALL.iter().filter(|mark| mark.is_of(world)) {
-        println!("  {:<60} {:>12}", mark.to_string(), summary.marks.of(*mark));
+    for mark in Mark::ALL.iter().filter(|mark| mark.is_reachable_in(world)) {
+        println!("  {:<60} {:>12}", mark.to_string(), summary.marks.count_of(*mark));
     }
     print_rule_counts(summary);
     let Summary { forgiven: data_loss_run_count, undecided: undecided_run_count, .. } = *summary;
@@ -243,12 +243,12 @@ fn print_tables(summary: &Summary, world: WorldKind) {
 fn print_rule_counts(summary: &Summary) {
     println!("{:<72} {:>8} {:>12}", "judged by each rule:", "runs", "cases");
     for rule in Rule::ALL {
-        let count = summary.tally.judged(*rule);
+        let count = summary.tally.checks_of(*rule);
         println!("  {rule:<70} {:>8} {:>12}", count.runs, count.cases);
     }
     println!("{:<72} {:>8} {:>12}", "exemptions:", "runs", "cases");
     for exemption in Exemption::ALL {
-        let count = summary.tally.exempted(*exemption);
+        let count = summary.tally.uses_of(*exemption);
         println!("  {exemption:<70} {:>8} {:>12}  {}", count.runs, count.cases, exemption.justification());
     }
 }
@@ -267,7 +267,7 @@ fn print_coverage_gaps(summary: &Summary, world: WorldKind) {
         println!("NOT COVERED: {mark}");
     }
     for (rule, needed_runs) in summary.underchecked_rules(world) {
-        let judged_runs = summary.tally.judged(rule).runs;
+        let judged_runs = summary.tally.checks_of(rule).runs;
         println!("NOT COVERED: the rule {rule} has judged in {judged_runs} runs, and needs {needed_runs}");
     }
     for (first, second) in summary.missing_feature_pairs(world) {

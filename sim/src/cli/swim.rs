@@ -81,9 +81,9 @@ pub fn run(arguments: &Arguments) -> Result<Status, String> {
     let mut unexpected_count = 0;
     let mut print_rows = |rows: Vec<Comparison>| {
         for row in rows {
-            let marker = if row.holds { "  " } else { "!!" };
+            let marker = if row.is_as_expected { "  " } else { "!!" };
             println!("{marker} {:<66} {:<18} {}", row.name, row.expected, row.measured);
-            if !row.holds {
+            if !row.is_as_expected {
                 unexpected_count += 1;
             }
         }
@@ -125,7 +125,7 @@ fn measure(
     let is_large = member_count > SMALL_CLUSTER_MEMBERS_MAX;
     match measurement {
         Measurement::Speed => vec![measure_speed(member_count, seed)],
-        Measurement::Load => vec![theory::quiet_load(member_count, seed)],
+        Measurement::Load => vec![theory::idle_load(member_count, seed)],
         Measurement::Detection => {
             let default_crash_count = if is_large { 100 } else { 1500 };
             theory::detection(member_count, crash_count.unwrap_or(default_crash_count), seed)
@@ -184,7 +184,7 @@ fn measure_speed(member_count: usize, seed: u64) -> Comparison {
             describe_peak_memory()
         ),
         // The speed is only reported, and has no bound.
-        holds: true,
+        is_as_expected: true,
     }
 }
 

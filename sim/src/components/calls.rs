@@ -42,7 +42,7 @@ const BACKOFF_MAX: Duration = Duration::from_millis(60);
 /// A renewal is silent after the session's lifetime divided by this, so that there is time to retry it.
 const RENEWAL_SILENCE_DIVISOR: u32 = 4;
 /// Sequence number that marks the renewal of a session.
-const RENEWAL_SEQUENCE: u64 = 0;
+const RENEWAL_SEQUENCE_NUMBER: u64 = 0;
 /// Length of a command that fits into no request.
 const OVERSIZED_COMMAND_BYTES: usize = 64 << 20;
 
@@ -74,7 +74,7 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
         request_ids_by_sequence: SortedMap::new(),
     };
     let violation = catch_panic(|| world.run()).err();
-    Outcome { marks: world.marks.including(Mark::ALL), violation, ..Outcome::default() }
+    Outcome { marks: world.marks.with_unreached(Mark::ALL), violation, ..Outcome::default() }
 }
 
 struct World {
@@ -345,7 +345,7 @@ impl World {
         let Request::Propose(proposal) = request else { return Some(SILENCE_TIMEOUT) };
         // `Once` is a command in a session. Its ticket has the session and the sequence number.
         if let Proposal::Once { ticket, .. } = proposal
-            && ticket.number == RENEWAL_SEQUENCE
+            && ticket.number == RENEWAL_SEQUENCE_NUMBER
         {
             // A session that was never opened has no lifetime.
             let lifetime = *self.session_lifetimes.get(&ticket.session)?;

@@ -34,14 +34,14 @@ const WALL_CLOCK_START: WallSeconds = WallSeconds(1_800_000_000);
 pub(super) enum Work {
     Input(NodeInput),
     /// An operation on the node's store. Its result becomes an input.
-    Task(StoreTask),
+    StoreTask(StoreTask),
     /// A computation that the production driver runs on another thread. Its result becomes an input.
     Job(NodeJob),
 }
 
 /// The running process of a host. `M` is the state machine of the application.
 pub(super) struct Process<M> {
-    pub(super) machine: NodeMachine<M>,
+    pub(super) node_machine: NodeMachine<M>,
     /// Time before which the process takes no turn, because it is working or paused.
     pub(super) busy_until: Instant,
     /// Distinguishes the process from earlier ones on the same host.
@@ -88,7 +88,7 @@ pub(super) trait Driver {
 
     /// Returns the next output of a node, or `None` if it has none or is not running.
     fn poll(&mut self, host: Self::Host) -> Option<NodeOutput> {
-        self.processes().running.get_mut(&host)?.machine.poll()
+        self.processes().running.get_mut(&host)?.node_machine.poll()
     }
 
     /// Called when a turn with this many inputs is over.
@@ -96,16 +96,16 @@ pub(super) trait Driver {
 
     /// Passes an input to a node at once, and carries out its outputs.
     fn handle_and_drain(&mut self, host: Self::Host, input: NodeInput) {
-        self.processes().handle(host, input);
-        self.drain(host);
+        self.processes().handle_input(host, input);
+        self.drain_outputs(host);
     }
 
     /// Carries out all outputs of a node.
-    fn drain(&mut self, host: Self::Host) {
+    fn drain_outputs(&mut self, host: Self::Host) {
         while let Some(output) = self.poll(host) {
             let processes = self.processes();
             if let NodeOutput::ReadWallClock = output {
-                processes.handle(host, NodeInput::wall_clock(processes.wall_clock()));
+                processes.handle_input(host, NodeInput::wall_clock(processes.wall_clock()));
                 continue;
             }
             if let NodeOutput::Reply { id, .. } = &output {
@@ -127,7 +127,7 @@ pub(super) trait Driver {
         {
             let input = match work {
                 Work::Input(input) => input,
-                Work::Task(task) => self.run_task(host, task),
+                Work::StoreTask(task) => self.run_task(host, task),
                 Work::Job(job) => self.run_job(host, job),
             };
             // A world may let time pass during a job, so the process may have ended or restarted.
@@ -136,12 +136,12 @@ pub(super) trait Driver {
             if !is_still_running {
                 return;
             }
-            self.processes().handle(host, input);
+            self.processes().handle_input(host, input);
             input_count += 1;
         }
         let now = self.processes().now;
-        self.processes().process_mut(host).machine.handle_timeout(now);
-        self.drain(host);
+        self.processes().process_mut(host).node_machine.handle_timeout(now);
+        self.drain_outputs(host);
         self.end_turn(host, input_count);
     }
 
@@ -173,7 +173,7 @@ impl<M: StateMachine> Process<M> {
     /// Returns the time of the next turn, or `None` if the process has neither queued work nor a timer.
     fn next_turn_at(&self) -> Option<Instant> {
         let work_at = self.queue.next_at().map(Instant::from_nanos);
-        let timer_at = self.machine.deadline();
+        let timer_at = self.node_machine.deadline();
         let due_at = [work_at, timer_at].into_iter().flatten().min()?;
         Some(due_at.max(self.busy_until))
     }
@@ -193,7 +193,7 @@ impl<H: Copy + Ord, M: StateMachine> Processes<H, M> {
     pub(super) fn start(&mut self, host: H, node_machine: NodeMachine<M>) {
         self.start_count += 1;
         let process = Process {
-            machine: node_machine,
+            node_machine,
             busy_until: self.now,
             process_id: self.start_count,
             queue: Queue::default(),
@@ -207,7 +207,7 @@ impl<H: Copy + Ord, M: StateMachine> Processes<H, M> {
     }
 
     pub(super) fn node(&self, host: H) -> &NodeMachine<M> {
-        &self.running[&host].machine
+        &self.running[&host].node_machine
     }
 
     /// Returns the last index that a node has applied, or 0 if it has no log.
@@ -217,7 +217,8 @@ impl<H: Copy + Ord, M: StateMachine> Processes<H, M> {
 
     /// Returns the hosts whose nodes are Raft leaders and have committed an entry in their terms. Some may be deposed already.
     pub(super) fn leaders(&self) -> Vec<H> {
-        let leaders = self.running.iter().filter(|(_, process)| process.machine.has_committed_in_its_term());
+        let leaders =
+            self.running.iter().filter(|(_, process)| process.node_machine.has_committed_in_its_term());
         leaders.map(|(host, _)| *host).collect()
     }
 
@@ -240,9 +241,9 @@ impl<H: Copy + Ord, M: StateMachine> Processes<H, M> {
     }
 
     /// Passes an input to a node, if it is running. Its outputs are not carried out yet.
-    pub(super) fn handle(&mut self, host: H, input: NodeInput) {
+    pub(super) fn handle_input(&mut self, host: H, input: NodeInput) {
         if let Some(process) = self.running.get_mut(&host) {
-            process.machine.handle(self.now, input);
+            process.node_machine.handle(self.now, input);
         }
     }
 
@@ -272,7 +273,7 @@ impl<H: Copy + Ord, M: StateMachine> Processes<H, M> {
 
 impl<M: StateMachine> Processes<NodeId, M> {
     /// Connects the new process of one of the [`three_node_ids`]. Its peers learn that the previous process is gone.
-    pub(super) fn connect(&mut self, node: NodeId) {
+    pub(super) fn connect_to_peers(&mut self, node: NodeId) {
         for peer in peers(node) {
             self.schedule(node, Duration::ZERO, Work::Input(link_up_input(peer)));
             self.schedule(peer, Duration::ZERO, Work::Input(NodeInput::unreachable(node)));
@@ -286,27 +287,27 @@ pub(super) fn three_node_ids() -> [NodeId; 3] {
 }
 
 /// Returns the configuration of one of the three nodes.
-pub(super) fn config(node: NodeId, limits: Limits) -> Config {
-    Config { limits, ..Config::new(node, address(node), peers(node).map(address).collect()) }
+pub(super) fn node_config(node: NodeId, limits: Limits) -> Config {
+    Config { limits, ..Config::new(node, node_address(node), peers(node).map(node_address).collect()) }
 }
 
 fn peers(node: NodeId) -> impl Iterator<Item = NodeId> {
     three_node_ids().into_iter().filter(move |peer| *peer != node)
 }
 
-pub(super) fn address(node: NodeId) -> PeerName {
+pub(super) fn node_address(node: NodeId) -> PeerName {
     format!("node{node}:9093").parse().expect("a host and a port")
 }
 
 /// Resolves a peer, which is given by its ID or its address, to one of the [`three_node_ids`].
-pub(super) fn recipient(peer: &Peer) -> Option<NodeId> {
+pub(super) fn node_id_of_peer(peer: &Peer) -> Option<NodeId> {
     three_node_ids().into_iter().find(|node| match peer {
         Peer::Node(id) => id == node,
-        Peer::Address(name) => *name == address(*node),
+        Peer::Address(name) => *name == node_address(*node),
     })
 }
 
 /// Returns the input that reports a connection to a node.
 pub(super) fn link_up_input(node: NodeId) -> NodeInput {
-    NodeInput::link(address(node), LinkState::Up { node })
+    NodeInput::link(node_address(node), LinkState::Up { node })
 }

@@ -61,7 +61,7 @@ use rivven_cluster::sorted_map::SortedMap;
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Outcome {
     /// Fingerprint of the run, which shows whether a seed repeats exactly. It is 0 in worlds that compute none.
-    pub trace: u64,
+    pub trace_hash: u64,
     /// The rare situations that the run has reached.
     pub marks: MarkCounts,
     /// The invariant that was violated, if any.
@@ -83,7 +83,7 @@ impl MarkCounts {
     }
 
     /// Adds those of `marks` that were not reached, with a count of 0.
-    fn including(mut self, marks: &[impl Copy + Into<&'static str>]) -> MarkCounts {
+    fn with_unreached(mut self, marks: &[impl Copy + Into<&'static str>]) -> MarkCounts {
         for mark in marks {
             self.add(*mark, 0);
         }

@@ -36,7 +36,7 @@ const MTU_BYTES: u64 = 1500;
 const QUEUE_EXTRA_BYTES: u64 = 32 * 1024;
 
 /// Runs a world with seeded entropy on a runtime whose clock is paused, so that time advances only while all tasks wait.
-pub(super) fn run_paused<T>(seed: Seed, world: impl Future<Output = T>) -> T {
+pub(super) fn run_with_paused_clock<T>(seed: Seed, world: impl Future<Output = T>) -> T {
     entropy::seed_rng(seed);
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
     runtime
@@ -179,7 +179,7 @@ impl Wire {
     }
 
     /// Like [`Wire::sent_bytes`], but only for the traffic from or to one host of the near network.
-    pub(super) fn sent_bytes_of(&self, direction: Direction, near_host: IpAddr) -> u64 {
+    pub(super) fn sent_bytes_of_host(&self, direction: Direction, near_host: IpAddr) -> u64 {
         lock(&self.state).sent_bytes.get(&Flow { direction, near_host }).copied().unwrap_or_default()
     }
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::rule::{Rule, Verdict, broken};
+use super::rule::{Rule, Verdict, violated};
 
 /// Maximum number of search steps for one register.
 const STEPS_MAX: u64 = 300_000;
@@ -67,7 +67,7 @@ pub struct Undecided {
 /// # Errors
 ///
 /// [`Undecided`] if the search gave up on a register and no other register shows a violation.
-pub fn linearizable_calls(
+pub fn check_linearizable_calls(
     calls: impl IntoIterator<Item = (Range<u64>, RegisterCall)>,
 ) -> Result<Verdict, Undecided> {
     let mut registers: SortedMap<String, Vec<Operation>> = SortedMap::new();
@@ -88,7 +88,7 @@ pub fn linearizable_calls(
                     "no order of the {} operations on {key:?} explains their results",
                     operations.len()
                 );
-                let verdict = broken(Rule::Linearizability, description);
+                let verdict = violated(Rule::Linearizability, description);
                 return Ok(verdict);
             }
             SearchResult::StepLimitReached => undecided = Some(Undecided { key }),
@@ -119,9 +119,9 @@ struct Search<'a> {
     /// All invocations and returns, sorted by time.
     events: Vec<Event>,
     /// For each event and the head, the index of its successor in the list.
-    next_index: Vec<usize>,
+    successors: Vec<usize>,
     /// For each event and the head, the index of its predecessor in the list.
-    previous_index: Vec<usize>,
+    predecessors: Vec<usize>,
     /// For each operation, the index of its return in `events`.
     return_indexes: Vec<usize>,
 }
@@ -188,9 +188,9 @@ impl Search<'_> {
         }
         let head = events.len();
         // The head comes before the first event and after the last one.
-        let next_index = (1..=head).chain([0]).collect();
-        let previous_index = core::iter::once(head).chain(0..head).collect();
-        Search { operations, events, next_index, previous_index, return_indexes }
+        let successors = (1..=head).chain([0]).collect();
+        let predecessors = core::iter::once(head).chain(0..head).collect();
+        Search { operations, events, successors, predecessors, return_indexes }
     }
 
     /// Searches for a valid order, with backtracking.
@@ -202,9 +202,9 @@ impl Search<'_> {
         let mut value: RegisterValue = None;
         // Lowe's cache: two orders of the same operations that lead to the same value have the same continuations.
         let mut visited: BTreeSet<(OperationSet, RegisterValue)> = BTreeSet::new();
-        let mut cursor = self.next_index[head];
+        let mut cursor = self.successors[head];
         for _ in 0..STEPS_MAX {
-            let are_all_placed = self.next_index[head] == head;
+            let are_all_placed = self.successors[head] == head;
             if are_all_placed {
                 return SearchResult::Linearizable;
             }
@@ -221,12 +221,12 @@ impl Search<'_> {
                         placements.push(Placement { invocation_index: cursor, previous_value: value });
                         value = new_value;
                         self.unlink(cursor, operation_index);
-                        cursor = self.next_index[head];
+                        cursor = self.successors[head];
                         continue;
                     }
                     placed.remove(operation_index);
                 }
-                cursor = self.next_index[cursor];
+                cursor = self.successors[cursor];
                 continue;
             }
             // The cursor is at the return of an unplaced operation, which must precede all operations that are invoked later.
@@ -238,7 +238,7 @@ impl Search<'_> {
             placed.remove(operation_index);
             value = previous_value;
             self.relink(invocation_index, operation_index);
-            cursor = self.next_index[invocation_index];
+            cursor = self.successors[invocation_index];
         }
         SearchResult::StepLimitReached
     }
@@ -246,20 +246,20 @@ impl Search<'_> {
     /// Removes the invocation and the return of an operation from the list. Their own links stay, for `relink`.
     fn unlink(&mut self, invocation_index: usize, operation_index: usize) {
         for index in [invocation_index, self.return_indexes[operation_index]] {
-            let previous = self.previous_index[index];
-            let next = self.next_index[index];
-            self.next_index[previous] = next;
-            self.previous_index[next] = previous;
+            let previous = self.predecessors[index];
+            let next = self.successors[index];
+            self.successors[previous] = next;
+            self.predecessors[next] = previous;
         }
     }
 
     /// Undoes [`unlink`](Self::unlink).
     fn relink(&mut self, invocation_index: usize, operation_index: usize) {
         for index in [self.return_indexes[operation_index], invocation_index] {
-            let previous = self.previous_index[index];
-            let next = self.next_index[index];
-            self.next_index[previous] = index;
-            self.previous_index[next] = index;
+            let previous = self.predecessors[index];
+            let next = self.successors[index];
+            self.successors[previous] = index;
+            self.predecessors[next] = index;
         }
     }
 }

@@ -168,6 +168,6 @@ impl fmt::Display for Violation {
 pub type Verdict = Result<(), Violation>;
 
 /// Returns the verdict that `rule` is violated.
-pub(crate) fn broken(rule: Rule, description: String) -> Verdict {
+pub(crate) fn violated(rule: Rule, description: String) -> Verdict {
     Err(Violation { rule, what: description })
 }

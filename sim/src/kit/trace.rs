@@ -51,7 +51,7 @@ impl Trace {
     }
 
     /// Calls `update` with the picture, if there is one. This adds no record, and does not change the hash.
-    pub fn draw(&self, update: impl FnOnce(&mut Picture)) {
+    pub fn update_timeline(&self, update: impl FnOnce(&mut Picture)) {
         if let Some(picture) = &self.picture {
             update(&mut lock(picture));
         }
@@ -62,7 +62,7 @@ impl Trace {
         if !self.is_enabled {
             return;
         }
-        self.draw(|picture| picture.add_record(at_ns, record));
+        self.update_timeline(|picture| picture.add_record(at_ns, record));
         self.append(at_ns, &codec::encode(&(at_ns, record)), format_args!("{record:?}"));
     }
 

@@ -27,10 +27,10 @@ fn try_all<B: Copy + Debug, W: SmallWorld>(budgets: &[B], world: impl Fn(B) -> W
 
 #[test]
 fn three_replicas_preserve_committed_records_in_every_interleaving() {
-    assert!(try_all(&replicas::small::BUDGETS, replicas::small::Small::new) >= STATES_MIN);
+    assert!(try_all(&replicas::small::BUDGETS, replicas::small::SmallReplicaSet::new) >= STATES_MIN);
 }
 
 #[test]
 fn three_swim_members_follow_the_state_table_in_every_interleaving() {
-    assert!(try_all(&swim::small::BUDGETS, swim::small::Small::new) >= STATES_MIN);
+    assert!(try_all(&swim::small::BUDGETS, swim::small::SmallCluster::new) >= STATES_MIN);
 }

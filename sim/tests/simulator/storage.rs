@@ -31,7 +31,7 @@ fn both_stores_check_their_owner() {
     check_rejects_other_owner(|owner| SegmentStorage::open(folder.attach(), owner, 1).map(drop));
     let device = Device::default();
     check_rejects_other_owner(|owner| {
-        device.create_store_if_empty("the suite", owner)?;
+        device.make("the suite", owner)?;
         RedbStorage::open_backend(device.attach(), "the suite", owner).map(drop)
     });
 }
@@ -78,14 +78,14 @@ fn idle_log_retains_no_old_segments() {
     let segments = names.iter().filter(|name| name.starts_with("log-")).count();
     assert!(segments <= 8, "{segments} segments are kept of some forty");
     let read = Read { partition: partition(0), from: Offset::new(0), until: Offset::new(2), bytes: 9999 };
-    assert_eq!(store.read(&read), Ok(life.records.read(&read)));
-    assert_eq!(life.records.read(&read).len(), 2);
+    assert_eq!(store.read(&read), Ok(life.partition_logs.read(&read)));
+    assert_eq!(life.partition_logs.read(&read).len(), 2);
     drop(store);
     folder.settle();
     let mut store =
         SegmentStorage::open_sized(folder.attach(), &owner(), 1, 12 * 1024).expect("a sound disk");
     assert_eq!(store.recover(), Ok(life.durable.clone()));
-    assert_eq!(store.read(&read), Ok(life.records.read(&read)));
+    assert_eq!(store.read(&read), Ok(life.partition_logs.read(&read)));
 }
 
 #[test]

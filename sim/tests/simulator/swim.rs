@@ -4,10 +4,10 @@ use core::time::Duration;
 use rivven_cluster::id::PeerName;
 use rivven_cluster::swim::{Event, Input, State, Swim};
 use rivven_sim::swim::gates::{
-    Comparison, agrees_on_membership, detection, dissemination, false_deaths, false_suspicions,
-    is_dead_to_all, join, mass_failure, merge, pause, quiet_load,
+    Comparison, agrees_on_membership, detection, dissemination, false_deaths, false_suspicions, idle_load,
+    is_dead_to_all, join, mass_failure, merge, pause,
 };
-use rivven_sim::swim::world::{Setting, World, address_of, id_of};
+use rivven_sim::swim::world::{Setting, World, address_of, id_of_slot};
 
 const STEP: Duration = Duration::from_millis(100);
 
@@ -25,7 +25,7 @@ fn seconds(seconds: u64) -> Duration {
 fn hold(comparisons: impl IntoIterator<Item = Comparison>) {
     for comparison in comparisons {
         assert!(
-            comparison.holds,
+            comparison.is_as_expected,
             "{}: {}, expected {}",
             comparison.name, comparison.measured, comparison.expected
         );
@@ -52,7 +52,7 @@ fn all_members_detect_a_crash() {
 
 #[test]
 fn small_clusters_meet_the_theoretical_bounds() {
-    hold([quiet_load(2, 1), quiet_load(10, 1), quiet_load(100, 1)]);
+    hold([idle_load(2, 1), idle_load(10, 1), idle_load(100, 1)]);
     hold(detection(10, 1500, 1));
     hold(detection(100, 300, 1));
     hold([dissemination(10, 10, 1), dissemination(100, 10, 1)]);
@@ -150,13 +150,13 @@ fn members_that_swap_addresses_keep_their_identities() {
         let is_known = |world: &World, member: usize| {
             let address = world.swim(member).unwrap().record().address;
             world.running().all(|(_, swim)| {
-                swim.member(id_of(member))
+                swim.member(id_of_slot(member))
                     .is_some_and(|seen| (seen.state, seen.record.address) == (State::Alive, address))
             })
         };
         let is_done = |world: &World| agrees_on_membership(world) && is_known(world, 4) && is_known(world, 7);
         assert!(world.run_until_done(STEP, seconds(20), is_done).is_some(), "seed {seed}");
-        assert_eq!(world.deaths(..).count(), 0, "seed {seed}");
+        assert_eq!(world.death_reports_about(..).count(), 0, "seed {seed}");
     }
 }
 
@@ -178,7 +178,7 @@ fn members_with_heavy_inbound_loss_cause_no_false_deaths_of_others() {
         world.ingress_loss_ppm.insert(member, 800_000);
     }
     world.run_for(seconds(120));
-    assert_eq!(world.deaths(2..).count(), 0);
+    assert_eq!(world.death_reports_about(2..).count(), 0);
 }
 
 #[test]
@@ -200,7 +200,7 @@ fn one_way_link_causes_no_false_deaths() {
         world.cut_path(0, other);
     }
     world.run_for(seconds(120));
-    assert_eq!(world.deaths(..).count(), 0);
+    assert_eq!(world.death_reports_about(..).count(), 0);
     assert!(
         world.reported_events.iter().any(|told| matches!(told.event, Event::LinkDegraded(_))),
         "but it is said"
@@ -222,7 +222,7 @@ fn briefly_isolated_failure_domain_is_not_declared_dead() {
         world.heal_partition();
         world.reported_events.clear();
         assert!(world.run_until_done(STEP, seconds(30), agrees_on_membership).is_some());
-        assert_eq!(world.deaths(..).count(), 0, "cut off for {cut} s, seed {seed}");
+        assert_eq!(world.death_reports_about(..).count(), 0, "cut off for {cut} s, seed {seed}");
     }
 }
 
@@ -238,7 +238,7 @@ fn rolling_restart_causes_no_lasting_suspicion_of_other_members() {
         world.run_for(Duration::from_millis(1500));
     }
     assert!(world.run_until_done(STEP, seconds(30), agrees_on_membership).is_some());
-    assert_eq!(world.deaths(..).count(), 0, "each was back before its time was up");
+    assert_eq!(world.death_reports_about(..).count(), 0, "each was back before its time was up");
 }
 
 #[test]
@@ -263,7 +263,8 @@ fn intermittent_inbound_loss_causes_no_false_deaths_of_others() {
         world.ingress_loss_ppm.clear();
         world.run_for(seconds(20));
     }
-    let others = world.deaths(..).filter(|told| told.event != Event::Dead(id_of(7))).count();
+    let others =
+        world.death_reports_about(..).filter(|told| told.event != Event::Dead(id_of_slot(7))).count();
     assert_eq!(others, 0, "it accuses others, and they object");
     assert!(world.run_until_done(STEP, seconds(10), agrees_on_membership).is_some());
 }
@@ -278,7 +279,7 @@ fn loss_of_large_datagrams_neither_blocks_joins_nor_causes_false_deaths() {
     );
     world.reported_events.clear();
     world.run_for(seconds(120));
-    assert_eq!(world.deaths(..).count(), 0);
+    assert_eq!(world.death_reports_about(..).count(), 0);
     let size = world.join();
     assert!(
         world.run_until_done(STEP, seconds(60), agrees_on_membership).is_some(),

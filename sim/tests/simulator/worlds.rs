@@ -105,7 +105,7 @@ fn rerandomizing_after_the_last_decision_changes_nothing() {
     let app = || Miscounting { nodes: scenario.shape.nodes, made: Rc::default() };
     let shares = find_inevitable_time(&scenario, &app, Rule::StateMachineSafety, end, &question).shares;
     assert!(shares.windows(2).all(|pair| pair[0].at < pair[1].at), "{shares:?}");
-    assert_eq!((shares.len(), shares.last().map(|share| share.failed)), (5, Some(6)), "{shares:?}");
+    assert_eq!((shares.len(), shares.last().map(|share| share.failed_runs)), (5, Some(6)), "{shares:?}");
 
     let world = || World::new(scenario.clone(), app(), Options::default());
     let mut one = world();
@@ -203,7 +203,7 @@ fn run_without_faults_uses_no_exemption_that_presumes_one() {
         }
         let report = rivven_sim::world::run(&scenario, Options { is_untraced: true, ..Options::default() });
         assert_eq!(report.violation, None, "seed {seed}");
-        let mut used = Exemption::ALL.iter().filter(|it| report.tally.exempted(**it).runs > 0);
+        let mut used = Exemption::ALL.iter().filter(|it| report.tally.uses_of(**it).runs > 0);
         assert_eq!(used.find(|it| !allowed.contains(it)), None, "seed {seed}");
     }
 }
@@ -216,7 +216,7 @@ fn regression(name: &str) -> Scenario {
 fn assert_repairs(scenario: &Scenario) {
     let report = rivven_sim::world::run(scenario, Options::default());
     assert_eq!((report.violation, report.forgiven), (None, false));
-    assert!(report.marks.of(rivven_sim::observe::coverage::Mark::RecordsRepaired) > 0);
+    assert!(report.marks.count_of(rivven_sim::observe::coverage::Mark::RecordsRepaired) > 0);
 }
 
 #[test]
@@ -246,5 +246,5 @@ fn batch_without_a_producer_id_ages_while_it_waits_for_the_disk() {
 fn cluster_forms_once_a_founder_that_was_damaged_in_its_bootstrap_is_emptied() {
     let report = rivven_sim::world::run(&regression("damaged-founder"), Options::default());
     assert_eq!(report.violation, None);
-    assert_eq!(report.tally.exempted(Exemption::FounderMissing).runs, 1);
+    assert_eq!(report.tally.uses_of(Exemption::FounderMissing).runs, 1);
 }

@@ -43,11 +43,11 @@ impl Denial {
     }
 
     /// Creates the denial for a connection that has failed because of its certificates.
-    pub(crate) fn refused(reason: &str) -> Denial {
+    pub(crate) fn certificate_refused(reason: &str) -> Denial {
         Denial(format!("{REFUSED_PREFIX}{reason}"))
     }
 
-    /// Returns the reason to pass to [`refused`](Self::refused) if a certificate has expired.
+    /// Returns the reason to pass to [`certificate_refused`](Self::certificate_refused) if a certificate has expired.
     ///
     /// `our_or_its` is the word "our" for the local certificate, and "its" for the peer's.
     #[cfg(feature = "quic-base")]
@@ -55,7 +55,7 @@ impl Denial {
         format!("{our_or_its} certificate {CERTIFICATE_EXPIRED_MARKER}, or is not valid yet ({tls_error})")
     }
 
-    /// Returns the reason to pass to [`refused`](Self::refused) if all trusted CAs have expired.
+    /// Returns the reason to pass to [`certificate_refused`](Self::certificate_refused) if all trusted CAs have expired.
     #[cfg(feature = "quic-base")]
     pub(crate) fn expired_authorities_reason() -> String {
         format!("all trusted CAs {AUTHORITIES_EXPIRED_MARKER}")

@@ -75,7 +75,7 @@ pub(crate) mod principal;
 
 pub use self::denial::{Denial, DenialKind};
 pub use self::grant::{Access, Grant, Resource};
-pub(crate) use self::permissions::quoted;
+pub(crate) use self::permissions::quote_name;
 pub use self::permissions::{Authorizer, Permissions};
 pub use self::policy::{Change, Policy, PolicyError, Revocation};
 pub use self::principal::{CertificateId, ParseError, Principal, Sender};

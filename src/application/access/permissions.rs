@@ -112,7 +112,7 @@ impl<'a> Permissions<'a> {
         }
         // The denial says "topic", because producing is write access to a topic.
         let reported_resource = if resource == Resource::Produce { Resource::Topic } else { resource };
-        Err(self.missing_permission(access, format_args!("{reported_resource} {}", quoted(prefix))))
+        Err(self.missing_permission(access, format_args!("{reported_resource} {}", quote_name(prefix))))
     }
 
     /// Returns the denial that says that the client lacks `access` to `target`, such as `key "a"` or `all groups`.
@@ -134,7 +134,7 @@ impl<'a> Permissions<'a> {
 }
 
 /// Quotes a name, with control characters escaped. It is truncated to [`QUOTED_BYTES_MAX`].
-pub(crate) fn quoted(name: &[u8]) -> String {
+pub(crate) fn quote_name(name: &[u8]) -> String {
     let truncated_name = &name[..name.len().min(QUOTED_BYTES_MAX)];
     let ellipsis = if name.len() > QUOTED_BYTES_MAX { "…" } else { "" };
     format!("{:?}{ellipsis}", String::from_utf8_lossy(truncated_name))

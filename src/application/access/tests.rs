@@ -187,7 +187,7 @@ fn a_key_cannot_change_the_kind_of_a_denial() {
 
 #[test]
 fn refused_connection_is_expired_or_untrusted() {
-    let kind = |reason: &str| DenialKind::of(&Denial::refused(reason).to_string());
+    let kind = |reason: &str| DenialKind::of(&Denial::certificate_refused(reason).to_string());
     assert_eq!(kind("the certificate has expired"), DenialKind::Expired);
     assert_eq!(kind("unknown issuer \"has expired\""), DenialKind::Untrusted);
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::key::Key;
 use super::last_changes::LastChanges;
 use super::range::Range;
-use super::store::{ENTRY_OVERHEAD_BYTES, KeyValue};
+use super::store::{ENTRY_OVERHEAD_BYTES_ESTIMATE, KeyValue};
 use super::system::SYSTEM_PREFIX;
 use super::transaction::{
     Changes, Entry, Page, Query, Refusal, SCANNED_BYTES_MAX, SCANNED_MAX, Scan, encode_answer,
@@ -36,26 +36,26 @@ impl KeyValue {
                 encode_answer(&self.scan(scan, &mut bytes_left))
             }
             Query::Count(range) => {
-                let count = self.count(range);
+                let count = self.count_keys(range);
                 encode_answer(&Ok(to_u64(count)))
             }
-            Query::Version(key) => encode_answer(&Ok(self.version(key))),
+            Query::Version(key) => encode_answer(&Ok(self.key_version(key))),
             Query::Held { sessions, from: first_key } => {
                 encode_answer(&Ok(self.ephemeral_keys_page(sessions, first_key)))
             }
             Query::Watch { range, after } => {
                 let resume_after = unchanged_until.max(*after);
-                encode_answer(&self.watch_result(range, resume_after))
+                encode_answer(&self.changes_page(range, resume_after))
             }
         }
     }
 
     /// Reads one page of a scan, and subtracts its size from the budget `bytes_left`.
     pub(super) fn scan(&self, scan: &Scan, bytes_left: &mut usize) -> Result<Page, Refusal> {
-        let read_index = scan.at.unwrap_or_else(|| self.last_index());
+        let read_index = scan.at.unwrap_or_else(|| self.last_applied_index());
         // For each key that has changed since `read_index`, the entry that it had then, or `None` if it was absent.
         let mut past_entries = SortedMap::new();
-        if read_index < self.last_index() {
+        if read_index < self.last_applied_index() {
             for change in self.changes_after(&scan.range, read_index)? {
                 // Only the first change of a key has the entry as of `read_index`.
                 past_entries.entry(&change.key[..]).or_insert(change.before.as_ref());
@@ -73,7 +73,8 @@ impl KeyValue {
                 page.next = Some(Bytes::copy_from_slice(key));
                 break;
             }
-            *bytes_left = bytes_left.saturating_sub(key.len() + entry.value.len() + ENTRY_OVERHEAD_BYTES);
+            *bytes_left =
+                bytes_left.saturating_sub(key.len() + entry.value.len() + ENTRY_OVERHEAD_BYTES_ESTIMATE);
             page.entries.push((Bytes::copy_from_slice(key), entry.clone()));
         }
         // Without a history, the store does not know its last index, and `read_index` defaults to 0. No key can have been
@@ -110,7 +111,7 @@ impl KeyValue {
         page
     }
 
-    fn count(&self, range: &Range) -> usize {
+    fn count_keys(&self, range: &Range) -> usize {
         let start = &range.start()[..];
         let end = range.end_bound();
         if !self.excludes_system_keys(range) {
@@ -127,7 +128,7 @@ impl KeyValue {
     }
 
     /// Returns as many changes to `range` after the index `after_index` as fit into one answer.
-    fn watch_result(&self, range: &Range, after_index: LogIndex) -> Result<Changes, Refusal> {
+    fn changes_page(&self, range: &Range, after_index: LogIndex) -> Result<Changes, Refusal> {
         let value_bytes = |entry: &Option<Entry>| entry.as_ref().map_or(0, |entry| entry.value.len());
         let mut changes = Vec::<Change<Entry>>::new();
         let mut answer_bytes = 0;
@@ -151,14 +152,14 @@ impl KeyValue {
                 // The remaining changes of this command omit their previous values, to save space.
                 change.before = None;
             }
-            answer_bytes += ENTRY_OVERHEAD_BYTES
+            answer_bytes += ENTRY_OVERHEAD_BYTES_ESTIMATE
                 + change.key.len()
                 + value_bytes(&change.before)
                 + value_bytes(&change.after);
             changes.push(change);
         }
         // `after_index` can be the index of a log entry that is later than the store's last command.
-        Ok(Changes { changes, until: after_index.max(self.last_index()) })
+        Ok(Changes { changes, until: after_index.max(self.last_applied_index()) })
     }
 
     /// Returns the changes of a range after an index, in order.
@@ -210,7 +211,7 @@ impl KeyValue {
 
     /// Returns whether system keys are hidden from a range. Only a range that starts at one of them sees them.
     fn excludes_system_keys(&self, range: &Range) -> bool {
-        self.follows_system_keys_level() && !range.start().starts_with(SYSTEM_PREFIX.as_bytes())
+        self.has_entered_system_keys_level() && !range.start().starts_with(SYSTEM_PREFIX.as_bytes())
     }
 }
 

@@ -14,7 +14,9 @@ use serde::Serialize;
 use super::key::Key;
 use super::last_changes::LastChanges;
 use super::oversized::OversizedCommand;
-use super::store::{ENTRY_OVERHEAD_BYTES, KeyValue, TransactionState, VersionedEntry, entry_without_indexes};
+use super::store::{
+    ENTRY_OVERHEAD_BYTES_ESTIMATE, KeyValue, TransactionState, VersionedEntry, entry_without_indexes,
+};
 use super::transaction::Entry;
 use crate::application::state_machine::RestoreError;
 use crate::base::codec;
@@ -61,7 +63,7 @@ impl KeyValue {
 
     pub(super) fn append_snapshot(&self, buffer: &mut Vec<u8>) {
         // Reserve the estimated size once, because a growing buffer would copy the state several times.
-        let entries_bytes = self.live_bytes + self.entries.len() * ENTRY_OVERHEAD_BYTES;
+        let entries_bytes = self.live_bytes + self.entries.len() * ENTRY_OVERHEAD_BYTES_ESTIMATE;
         buffer.reserve(HISTORY_FORMAT_PREFIX.len() + entries_bytes + self.history_bytes());
         match (&self.transaction_state, &self.last_changes) {
             (transaction_state, Some(last_changes)) => {

@@ -23,7 +23,7 @@ use crate::base::shared_map::SharedMap;
 /// Maximum length of a transaction that may still set ephemeral keys while the disk is full.
 pub(super) const EPHEMERAL_COMMAND_BYTES_MAX: usize = 1024;
 /// Approximate size of an encoded entry without its key and value, in bytes.
-pub(super) const ENTRY_OVERHEAD_BYTES: usize = 24;
+pub(super) const ENTRY_OVERHEAD_BYTES_ESTIMATE: usize = 24;
 /// Stands for a log index from before the first transaction, until which the store records no indexes.
 pub(super) const UNRECORDED_INDEX: LogIndex = LogIndex::new(0);
 
@@ -125,7 +125,7 @@ impl KeyValue {
     /// Returns whether the store has applied a command at feature level [`SYSTEM_KEYS`] or above.
     ///
     /// From then on, it counts the versions of keys, hides system keys from other ranges, and keeps `last_changes`.
-    pub(super) fn follows_system_keys_level(&self) -> bool {
+    pub(super) fn has_entered_system_keys_level(&self) -> bool {
         self.last_changes.is_some()
     }
 
@@ -138,7 +138,7 @@ impl KeyValue {
     }
 
     /// Returns the number of times that a key was set since it was created; 0 if it does not exist.
-    pub(super) fn version(&self, key: &[u8]) -> u64 {
+    pub(super) fn key_version(&self, key: &[u8]) -> u64 {
         self.versioned_entry(key).map_or(0, |versioned| versioned.version)
     }
 
@@ -147,7 +147,7 @@ impl KeyValue {
     }
 
     /// Returns the index of the last log entry that the store has applied. It is unrecorded before the first transaction.
-    pub(super) fn last_index(&self) -> LogIndex {
+    pub(super) fn last_applied_index(&self) -> LogIndex {
         self.transaction_state.as_ref().map_or(UNRECORDED_INDEX, |state| state.last_index)
     }
 
@@ -167,7 +167,7 @@ impl KeyValue {
         }
         let Ok(transaction) = decoded else { return Err(Refusal::Malformed) };
         // Releases before 0.1.2 cannot decode `Test::Version`, and all replicas must return the same result.
-        if context.feature_level < SYSTEM_KEYS && transaction.tests_key_version() {
+        if context.feature_level < SYSTEM_KEYS && transaction.has_version_condition() {
             return Err(Refusal::Malformed);
         }
         self.transact(context, transaction)
@@ -229,7 +229,7 @@ impl StateMachine for KeyValue {
         state.last_index = context.index;
         state.history = History::begin(context.index);
         self.oversized_command = OversizedCommand::default();
-        if self.follows_system_keys_level() {
+        if self.has_entered_system_keys_level() {
             self.last_changes = Some(LastChanges::starting_after(context.index));
         }
     }

@@ -17,7 +17,7 @@ pub const SYSTEM_PREFIX: &str = "rivven/";
 /// The values of `KIND` for queues. `opened` is for the key that records which waiters a barrier has let through.
 const QUEUE_KINDS: [&str; 6] = ["lock", "election", "semaphore", "barrier", "opened", "service"];
 /// The values of `KIND` for consumer groups: `group` for their members, and `position` for their committed offsets.
-pub(super) const GROUP_KINDS: [&str; 2] = ["group", "position"];
+pub(super) const GROUP_KEY_KINDS: [&str; 2] = ["group", "position"];
 /// Prefix of the descriptions of all sessions.
 pub(super) const DESCRIPTIONS_PREFIX: &str = "rivven/program/";
 
@@ -27,7 +27,7 @@ pub(crate) fn queue_prefix(kind: &str, name: &str) -> String {
 }
 
 /// Parses a key in a queue. Returns the name of the queue, and the length of the [`queue_prefix`] that begins the key.
-pub(crate) fn queue_of(key: &[u8]) -> Option<(&[u8], usize)> {
+pub(crate) fn parse_queue_key(key: &[u8]) -> Option<(&[u8], usize)> {
     // The name can contain slashes, so split off only the two fields before it.
     let mut fields = key.strip_prefix(SYSTEM_PREFIX.as_bytes())?.splitn(3, |byte| *byte == b'/');
     let kind = str::from_utf8(fields.next()?).ok()?;
@@ -53,7 +53,7 @@ pub(crate) fn unescape(name: &str) -> String {
     name.replace("%2F", "/").replace("%25", "%")
 }
 
-/// Returns the key prefix of all groups that `grant` matches. `kind` is one of [`GROUP_KINDS`].
+/// Returns the key prefix of all groups that `grant` matches. `kind` is one of [`GROUP_KEY_KINDS`].
 pub(crate) fn granted_groups_prefix(kind: &str, grant: &Grant) -> String {
     // The slash after an exact name keeps longer names from matching.
     let terminator = if grant.is_exact { "/" } else { "" };
@@ -64,13 +64,13 @@ pub(crate) fn granted_groups_prefix(kind: &str, grant: &Grant) -> String {
 pub(super) fn group_of(key: &[u8]) -> Option<String> {
     let mut fields = str::from_utf8(key).ok()?.strip_prefix(SYSTEM_PREFIX)?.split('/');
     let kind = fields.next()?;
-    if !GROUP_KINDS.contains(&kind) {
+    if !GROUP_KEY_KINDS.contains(&kind) {
         return None;
     }
     fields.next().map(unescape)
 }
 
 /// Returns the key that holds the description of a session.
-pub(crate) fn description(session: LogIndex) -> String {
+pub(crate) fn description_key(session: LogIndex) -> String {
     format!("{DESCRIPTIONS_PREFIX}{:016x}", session.value())
 }

@@ -758,7 +758,7 @@ impl Model {
         transaction: &Transaction,
     ) -> Result<Transacted, Refusal> {
         let at = self.index();
-        if transaction.tests_key_version() && !self.is_recent {
+        if transaction.has_version_condition() && !self.is_recent {
             return Err(Refusal::Malformed);
         }
         let is_met = transaction.conditions.iter().all(|(key, test)| self.meets(key, test));

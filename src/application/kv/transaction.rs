@@ -111,7 +111,7 @@ impl Transaction {
     }
 
     /// Returns whether any condition is a [`Test::Version`], which needs feature level [`SYSTEM_KEYS`](super::SYSTEM_KEYS).
-    pub(super) fn tests_key_version(&self) -> bool {
+    pub(super) fn has_version_condition(&self) -> bool {
         self.conditions.iter().any(|(_, test)| matches!(test, Test::Version(_)))
     }
 

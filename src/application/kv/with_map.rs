@@ -373,7 +373,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     }
 
     fn restore_as(&mut self, version: u16, snapshot: &[u8]) -> Result<(), RestoreError> {
-        let SplitSnapshot { store, machine_snapshot } = split_snapshot(self.layout, version, snapshot)?;
+        let PartlyDecoded { store, machine_snapshot } = restore_store_part(self.layout, version, snapshot)?;
         if let Some(machine_snapshot) = machine_snapshot {
             self.machine.restore_as(version, machine_snapshot)?;
         }
@@ -389,7 +389,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
         let machine_decoder = self.machine.decoder()?;
         let layout = self.layout;
         Some(Decoder::new(move |version, snapshot| {
-            let SplitSnapshot { store, machine_snapshot } = split_snapshot(layout, version, snapshot)?;
+            let PartlyDecoded { store, machine_snapshot } = restore_store_part(layout, version, snapshot)?;
             let machine = match machine_snapshot {
                 Some(machine_snapshot) => Some(machine_decoder.decode(version, machine_snapshot)?),
                 None => None,
@@ -442,24 +442,28 @@ struct DecodedParts {
 }
 
 /// A snapshot of which only the store is decoded. A part is `None` if the snapshot's version does not include it.
-struct SplitSnapshot<'a> {
+struct PartlyDecoded<'a> {
     store: Option<KeyValue>,
     machine_snapshot: Option<&'a [u8]>,
 }
 
 /// Splits a snapshot into its parts, and decodes that of the store.
-fn split_snapshot(layout: Layout, version: u16, snapshot: &[u8]) -> Result<SplitSnapshot<'_>, RestoreError> {
+fn restore_store_part(
+    layout: Layout,
+    version: u16,
+    snapshot: &[u8],
+) -> Result<PartlyDecoded<'_>, RestoreError> {
     if !layout.has_store(version) {
-        return Ok(SplitSnapshot { store: None, machine_snapshot: Some(snapshot) });
+        return Ok(PartlyDecoded { store: None, machine_snapshot: Some(snapshot) });
     }
     let mut store = KeyValue::default();
     if !layout.has_machine(version) {
         store.restore(snapshot)?;
-        return Ok(SplitSnapshot { store: Some(store), machine_snapshot: None });
+        return Ok(PartlyDecoded { store: Some(store), machine_snapshot: None });
     }
     let parts = split_combined(snapshot)?;
     store.restore(parts.store)?;
-    Ok(SplitSnapshot { store: Some(store), machine_snapshot: Some(parts.machine) })
+    Ok(PartlyDecoded { store: Some(store), machine_snapshot: Some(parts.machine) })
 }
 
 /// Returns whether a snapshot refers to a database on disk: it is that of a [`Stored`], alone or inside a [`WithMap`].

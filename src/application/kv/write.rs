@@ -133,7 +133,7 @@ impl KeyValue {
             Test::CreatedAt(index) => entry.is_some_and(|entry| entry.created == *index),
             Test::ModifiedAt(index) => entry.is_some_and(|entry| entry.modified == *index),
             Test::UnchangedAfter(index) => entry.is_none_or(|entry| entry.modified <= *index),
-            Test::Version(version) => self.version(key) == *version,
+            Test::Version(version) => self.key_version(key) == *version,
         }
     }
 
@@ -194,7 +194,7 @@ impl KeyValue {
 
     /// Sets a key before the first transaction. No history keeps the old value, so it is overwritten in place.
     fn put_without_history(&mut self, context: &Context, key: &[u8], value: &[u8]) {
-        let counts_key_versions = self.follows_system_keys_level();
+        let counts_key_versions = self.has_entered_system_keys_level();
         // Below feature level `INDEXES`, these entries do not record when they were created and modified.
         let index = if context.feature_level >= INDEXES { context.index } else { UNRECORDED_INDEX };
         // Stays `None` if the key is new.
@@ -221,7 +221,7 @@ impl KeyValue {
 
     /// Sets a key, or deletes it if `new_value` is `None`. Returns the old entry. The history must have started.
     pub(super) fn set_or_delete(&mut self, key: Bytes, new_value: Option<NewValue>) -> Option<Entry> {
-        let counts_key_versions = self.follows_system_keys_level();
+        let counts_key_versions = self.has_entered_system_keys_level();
         let state = self.transaction_state.as_mut().expect("the first transaction begins to keep changes");
         // The caller has advanced `last_index` to the log entry that is being applied.
         let index = state.last_index;
@@ -285,7 +285,7 @@ impl KeyValue {
     /// Starts a history whose first command is the one at `first_index`.
     fn start_history(&mut self, first_index: LogIndex) {
         let previous_index = LogIndex::new(first_index.value().saturating_sub(1));
-        if self.follows_system_keys_level() {
+        if self.has_entered_system_keys_level() {
             self.last_changes = Some(LastChanges::starting_after(previous_index));
         }
         self.transaction_state = Some(TransactionState {
@@ -315,7 +315,7 @@ impl KeyValue {
 
     /// Switches to the semantics of feature level [`SYSTEM_KEYS`](super::SYSTEM_KEYS).
     pub(super) fn enter_system_keys_level(&mut self) {
-        if self.follows_system_keys_level() {
+        if self.has_entered_system_keys_level() {
             return;
         }
         // The changes that the history has already dropped cannot be summarized any more.

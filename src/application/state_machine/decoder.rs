@@ -91,7 +91,7 @@ pub(crate) enum Encoding {
 /// Hashes how often each byte value occurs, so that the order of the bytes does not matter.
 ///
 /// The encodings of two equal `HashMap`s differ only in the order of their entries, so they get the same hash.
-pub(crate) fn hash_of_histogram(bytes: &[u8]) -> u64 {
+pub(crate) fn hash_byte_histogram(bytes: &[u8]) -> u64 {
     let mut counts = [0_u64; 256];
     for byte in bytes {
         counts[usize::from(*byte)] += 1;

@@ -28,7 +28,7 @@ pub(crate) mod stored;
 pub use self::apply_error::ApplyError;
 pub use self::context::{Context, QueryContext};
 pub use self::decoder::{Decoded, Decoder};
-pub(crate) use self::decoder::{Encoding, VerifierReport, hash_of_histogram};
+pub(crate) use self::decoder::{Encoding, VerifierReport, hash_byte_histogram};
 pub use self::frozen::Frozen;
 pub(super) use self::growth::SHORT_COMMAND_BYTES;
 pub use self::interface::StateMachine;

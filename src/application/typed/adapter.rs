@@ -20,7 +20,7 @@ use crate::application::state_machine::{
 use crate::base::id::LogIndex;
 use crate::base::{codec, features};
 
-/// Limit on the nesting of a command while the cluster's feature level is below [`features::DEPTH_LIMIT`].
+/// Limit on the nesting of a command while the cluster's feature level is below [`features::COMMAND_DEPTH_LIMIT`].
 ///
 /// Earlier releases had no limit, but overflowed their stack of 8 MiB before this depth. So this limit admits every command that
 /// they have applied.
@@ -76,7 +76,7 @@ impl<T: Replicated> Typed<T> {
     /// Panics if bincode cannot encode the command.
     #[must_use]
     pub fn command(command: &T::Command) -> Bytes {
-        encoding::command::<T>(command)
+        encoding::encode_command::<T>(command)
             .expect("bincode can encode the command, which needs no `serde(flatten)`")
     }
 
@@ -90,7 +90,7 @@ impl<T: Replicated> Typed<T> {
     #[must_use]
     pub fn query_of(query: &T::Query) -> Bytes {
         let no_mode = None;
-        encoding::query::<T>(query, no_mode)
+        encoding::encode_query::<T>(query, no_mode)
             .expect("bincode can encode the query, which needs no `serde(flatten)`")
     }
 
@@ -117,7 +117,9 @@ impl<T: Replicated> Typed<T> {
         }
         let payload = &bytes[version_length..];
         match encoding::decode_exactly(payload, T::max_depth(context.version)) {
-            Err(error) if context.feature_level < features::DEPTH_LIMIT && depth::is_too_deep(&error) => {
+            Err(error)
+                if context.feature_level < features::COMMAND_DEPTH_LIMIT && depth::is_too_deep(&error) =>
+            {
                 // A node of an earlier release may have applied this command, so this node must apply it, too.
                 let stack_bytes = payload
                     .len()

@@ -155,7 +155,7 @@ pub trait DatabaseApi: Sized {
     /// Panics if bincode cannot encode the command.
     #[must_use]
     fn encode_command(command: &Self::Command) -> Bytes {
-        encoding::command::<OnDatabase<Self>>(command).expect("bincode can encode the command")
+        encoding::encode_command::<OnDatabase<Self>>(command).expect("bincode can encode the command")
     }
 
     /// Encodes a query, for a test or a simulation. The database answers it with the encoding of `Some(reply)`.
@@ -166,7 +166,7 @@ pub trait DatabaseApi: Sized {
     #[must_use]
     fn encode_query(query: &Self::Query) -> Bytes {
         let no_mode = None;
-        encoding::query::<OnDatabase<Self>>(query, no_mode).expect("bincode can encode the query")
+        encoding::encode_query::<OnDatabase<Self>>(query, no_mode).expect("bincode can encode the query")
     }
 }
 

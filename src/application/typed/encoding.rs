@@ -125,13 +125,16 @@ pub(super) struct DecodedQuery<Q> {
 }
 
 /// Encodes a command with its prefixes and the version that it needs.
-pub(crate) fn command<T: Messages>(command: &T::Command) -> Result<Bytes, CodecError> {
+pub(crate) fn encode_command<T: Messages>(command: &T::Command) -> Result<Bytes, CodecError> {
     let encoded = codec::try_encode(&(TYPED_PREFIX, T::needed_version(command), command))?;
     Ok(own_command(&encoded))
 }
 
 /// Encodes a query with its routing prefix, and with its mode if it has one.
-pub(crate) fn query<T: Messages>(query: &T::Query, mode: Option<QueryMode>) -> Result<Bytes, CodecError> {
+pub(crate) fn encode_query<T: Messages>(
+    query: &T::Query,
+    mode: Option<QueryMode>,
+) -> Result<Bytes, CodecError> {
     let encoded = match mode {
         Some(mode) => codec::try_encode(&(query, mode))?,
         None => codec::try_encode(query)?,

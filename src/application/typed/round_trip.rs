@@ -16,7 +16,7 @@
 use super::digest;
 use super::format::is_cbor_of;
 use super::replicated::Replicated;
-use crate::application::state_machine::{Encoding, RestoreError, VerifierReport, hash_of_histogram};
+use crate::application::state_machine::{Encoding, RestoreError, VerifierReport, hash_byte_histogram};
 use crate::base::codec;
 
 /// Number of times that a load or a save is repeated to find out whether its result varies.
@@ -63,7 +63,7 @@ pub(super) fn check<T: Replicated>(
     // Free the memory of this copy, because the remaining cases load further ones.
     drop(decoded);
     // Case 3. Permutations have the same histogram of byte values.
-    let is_permutation = hash_of_histogram(&reencoded) == hash_of_histogram(snapshot);
+    let is_permutation = hash_byte_histogram(&reencoded) == hash_byte_histogram(snapshot);
     if is_permutation && decode_to_same_fields::<T>(version, snapshot, &reencoded)? {
         return Ok(report);
     }
@@ -109,7 +109,7 @@ fn is_byte_difference_harmless<T: Replicated>(
         return Ok(!has_same_iteration_order);
     }
     // Round trips of the same snapshot vary. That explains the difference, unless they only permute the bytes: see case 3.
-    let is_permutation = hash_of_histogram(&reencoded_again) == hash_of_histogram(reencoded);
+    let is_permutation = hash_byte_histogram(&reencoded_again) == hash_byte_histogram(reencoded);
     Ok(!is_permutation)
 }
 

@@ -350,10 +350,10 @@ impl<K, V> SortedMap<K, V> {
         let entry = self.chunk_mut(position.chunk_index).remove(position.entry_index);
         self.length -= 1;
         if position.chunk_index < self.leading_chunks.len() {
-            self.merge_with_next(position.chunk_index);
+            self.merge_with_next_if_short(position.chunk_index);
         }
         if position.chunk_index > 0
-            && let Some(previous_chunk_length) = self.merge_with_next(position.chunk_index - 1)
+            && let Some(previous_chunk_length) = self.merge_with_next_if_short(position.chunk_index - 1)
         {
             *position = Position {
                 chunk_index: position.chunk_index - 1,
@@ -367,7 +367,7 @@ impl<K, V> SortedMap<K, V> {
     ///
     /// Returns the length that the chunk at `chunk_index` had before the merge, or `None` if nothing was merged.
     #[inline(never)]
-    fn merge_with_next(&mut self, chunk_index: usize) -> Option<usize> {
+    fn merge_with_next_if_short(&mut self, chunk_index: usize) -> Option<usize> {
         let chunk_length = self.chunk(chunk_index).len();
         let merged_length = chunk_length + self.chunk(chunk_index + 1).len();
         let should_merge = chunk_length == 0 || merged_length <= chunk_capacity(self.length) / 2;
@@ -391,7 +391,7 @@ impl<K, V> SortedMap<K, V> {
             let previous_length = entries.len();
             entries.retain_mut(|(key, value)| condition(key, value));
             self.length -= previous_length - entries.len();
-            let was_merged = chunk_index > 0 && self.merge_with_next(chunk_index - 1).is_some();
+            let was_merged = chunk_index > 0 && self.merge_with_next_if_short(chunk_index - 1).is_some();
             if !was_merged {
                 chunk_index += 1;
             }

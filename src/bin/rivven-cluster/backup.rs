@@ -19,7 +19,7 @@ use crate::offline::{DataDirOptions, open_store};
 use crate::output::Failure;
 use crate::plural::counted;
 use crate::recover::format_partitions;
-use crate::waiting::{NOTICE_DELAY, watch_quorum};
+use crate::waiting::{NOTICE_DELAY, spawn_no_quorum_notice};
 use crate::{file, values};
 
 /// Maximum time to wait for a quorum before falling back to the data directory of a stopped node. It covers the election
@@ -145,7 +145,7 @@ impl Options {
             // `--data-dir` was given.
             return Ok((Source::StoppedNode, self.back_up_stopped_node(out_path)?));
         };
-        if let Some(node_file) = self.fallback_node(config_path)? {
+        if let Some(node_file) = self.fallback_node_file(config_path)? {
             match self.back_up_through_other_members(&node_file, out_path).await {
                 Ok(report) => return Ok((Source::Cluster, report)),
                 Err(OnlineFailure::Other(failure)) => return Err(failure),
@@ -171,13 +171,13 @@ impl Options {
     }
 
     /// Returns the configuration of this host's node, if the node is stopped and the options allow a fallback to it.
-    fn fallback_node(&self, config_path: &Path) -> Result<Option<NodeFile>, Failure> {
+    fn fallback_node_file(&self, config_path: &Path) -> Result<Option<NodeFile>, Failure> {
         let is_network_only = !self.addresses.is_empty() || self.operator.is_some();
         // A client file, from `access issue`, has a certificate and addresses, but describes no node.
         if is_network_only || ClientFile::is_at(config_path) {
             return Ok(None);
         }
-        let node_file = file::read(config_path)?;
+        let node_file = file::read_node_file(config_path)?;
         Ok(is_stopped(&node_file).then_some(node_file))
     }
 
@@ -201,7 +201,7 @@ impl Options {
             // On a host without an operator certificate, scripts expect the backup to contain the records of the host's node.
             Ok(Ok((_applied_index, metadata)))
                 if self.uses_node_certificate(&node_file.path)
-                    && has_only_complete_copy(node_file, &metadata) =>
+                    && holds_sole_complete_replica(node_file, &metadata) =>
             {
                 "only the stopped node has all records of some partitions".to_owned()
             }
@@ -263,7 +263,7 @@ impl Options {
             _ => None,
         };
         if let Some(path) = client_file_path {
-            let ClientFile { addresses, lineage, .. } = file::read_client(path)?;
+            let ClientFile { addresses, lineage, .. } = file::read_client_file(path)?;
             let addresses =
                 if addresses_override.is_empty() { addresses } else { addresses_override.to_vec() };
             let client = self.open_client_with(CredentialFiles::single(path), addresses)?;
@@ -291,7 +291,7 @@ impl Options {
             };
             return self.open_client_with(files, addresses_override.to_vec());
         }
-        let node_file = file::read(config_path)?;
+        let node_file = file::read_node_file(config_path)?;
         let tls = &node_file.runnable.tls;
         let files = if uses_node_certificate { tls.files() } else { file::credential_files(&key_stem, tls) };
         let addresses =
@@ -306,7 +306,7 @@ impl Options {
         let credentials = files.read()?;
         let config = ClientConfig { addresses: addresses.clone(), timeout: self.timeout };
         let client = Client::open(&Environment::for_client()?, &credentials, config)?;
-        watch_quorum(&client, &addresses, self.timeout);
+        spawn_no_quorum_notice(&client, &addresses, self.timeout);
         // Reloads the certificate if it is renewed during the backup.
         tokio::spawn(client.certificate_reloader().clone().follow(files, credentials, RENEWAL_INTERVAL));
         Ok(client)
@@ -366,7 +366,7 @@ fn stopped_node_advice(node_file: &NodeFile) -> Result<String, Failure> {
 }
 
 /// Returns whether the node has the only complete replica of some partition.
-fn has_only_complete_copy(node_file: &NodeFile, metadata: &Metadata) -> bool {
+fn holds_sole_complete_replica(node_file: &NodeFile, metadata: &Metadata) -> bool {
     let is_remaining_node = |_node| true;
     let mut lost_partitions = metadata.partitions_lost_with(node_file.settings.node_id, is_remaining_node);
     lost_partitions.next().is_some()

@@ -22,7 +22,7 @@ const SLOW_LOOKUP_THRESHOLD: Duration = Duration::from_secs(2);
 /// Lets the system choose the port.
 pub const ANY_PORT: u16 = 0;
 /// Files in a data directory that need not be writable: the marker of `init` and `join`, and the cache of member addresses.
-const MAY_BE_READ_ONLY: [&str; 2] = ["enrolled", "members"];
+const READ_ONLY_FILES_ALLOWED: [&str; 2] = ["enrolled", "members"];
 
 /// Validate a configuration file and print the effective settings.
 ///
@@ -54,7 +54,7 @@ impl Finding {
 }
 
 pub async fn check(options: &Options) -> Result<(), Failure> {
-    let node_file = crate::file::read(&options.config)?;
+    let node_file = crate::file::read_node_file(&options.config)?;
     let credentials = node_file.credentials();
     // The effective settings are redacted, because a private key may have been pasted in place of a path.
     for line in node_file.effective().lines() {
@@ -189,7 +189,7 @@ fn with_ipv4_fallback(address: SocketAddr) -> SocketAddr {
 }
 
 /// Checks that this host has the IP address of `address`.
-pub fn check_is_local(address: SocketAddr) -> Result<(), String> {
+pub fn check_host_has_address(address: SocketAddr) -> Result<(), String> {
     match UdpSocket::bind((with_ipv4_fallback(address).ip(), ANY_PORT)) {
         Ok(_socket) => Ok(()),
         Err(error) => Err(format!("cannot listen on this address: {error}")),
@@ -233,7 +233,7 @@ fn check_writable(directory: &Path) -> Result<(), String> {
     if let Ok(entries) = std::fs::read_dir(directory) {
         for entry in entries.flatten() {
             let is_file = entry.file_type().is_ok_and(|kind| kind.is_file());
-            let is_exempt = MAY_BE_READ_ONLY.iter().any(|name| entry.file_name() == *name);
+            let is_exempt = READ_ONLY_FILES_ALLOWED.iter().any(|name| entry.file_name() == *name);
             if is_file && !is_exempt {
                 paths.push(entry.path());
             }
@@ -250,7 +250,7 @@ fn check_writable(directory: &Path) -> Result<(), String> {
 async fn check_dns_names(node_file: &NodeFile, time_limit: Duration) -> Vec<Finding> {
     let NodeFile { settings, runnable, .. } = node_file;
     let spawn_lookup =
-        |name: &PeerName| tokio::spawn(resolve(name.clone(), settings.bind_address, time_limit));
+        |name: &PeerName| tokio::spawn(check_resolves(name.clone(), settings.bind_address, time_limit));
     let advertised_subject = format!("advertise_address {}", runnable.advertise_address);
     let mut lookups = Vec::new();
     if let Ok(own_address) = node_file.own_address() {
@@ -296,7 +296,11 @@ fn check_advertise_address(node_file: &NodeFile) -> Result<(), String> {
 }
 
 /// Resolves a name, and checks that it has an address of a family on which the node listens.
-async fn resolve(name: PeerName, bind_address: SocketAddr, time_limit: Duration) -> Result<String, String> {
+async fn check_resolves(
+    name: PeerName,
+    bind_address: SocketAddr,
+    time_limit: Duration,
+) -> Result<String, String> {
     let began_at = Instant::now();
     let addresses = timeout(time_limit, SystemResolver.resolve(&name))
         .await

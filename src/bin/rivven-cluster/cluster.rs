@@ -183,7 +183,7 @@ impl Cluster {
     }
 
     /// Kills all processes.
-    pub async fn stop(&mut self) {
+    pub async fn kill_all(&mut self) {
         for process in self.processes.values_mut() {
             // The process may have exited already.
             let _ = process.kill().await;
@@ -191,7 +191,7 @@ impl Cluster {
     }
 
     /// Waits until a node prints a new role, term or leader.
-    pub async fn next_soft_state(&mut self) -> Result<SoftStateChange, Failure> {
+    pub async fn next_soft_state_change(&mut self) -> Result<SoftStateChange, Failure> {
         self.soft_state_receiver
             .recv()
             .await
@@ -203,7 +203,7 @@ impl Cluster {
         let deadline = Instant::now() + START_TIMEOUT;
         while Instant::now() < deadline {
             // Waits for at most a second, so that a node that has exited is noticed.
-            if let Ok(change_result) = timeout(Duration::from_secs(1), self.next_soft_state()).await {
+            if let Ok(change_result) = timeout(Duration::from_secs(1), self.next_soft_state_change()).await {
                 let change = change_result?;
                 if let Some(leader) = change.soft_state.leader {
                     self.leader_address = self.addresses_by_node.get(&leader.value()).cloned();
@@ -219,8 +219,8 @@ impl Cluster {
         Err(Failure(format!("the nodes elected no leader within {START_TIMEOUT:?}")))
     }
 
-    /// Discards the changes that [`Cluster::next_soft_state`] has not returned yet.
-    pub fn discard_soft_states(&mut self) {
+    /// Discards the changes that [`Cluster::next_soft_state_change`] has not returned yet.
+    pub fn discard_soft_state_changes(&mut self) {
         while self.soft_state_receiver.try_recv().is_ok() {}
     }
 
@@ -237,7 +237,7 @@ impl Cluster {
     }
 
     /// Issues a certificate and a key for the role `caller`: a client, an operator or a node.
-    pub fn credentials(&self, caller: Caller) -> Result<Credentials, Failure> {
+    pub fn issue_credentials(&self, caller: Caller) -> Result<Credentials, Failure> {
         Ok(self.authority.issue(self.identity(caller)?)?)
     }
 
@@ -249,7 +249,7 @@ impl Cluster {
     }
 
     /// Opens a client that knows all nodes, with a new certificate for the role `caller`.
-    pub fn client(&self, caller: Caller, request_timeout: Duration) -> Result<Client, Failure> {
+    pub fn open_client(&self, caller: Caller, request_timeout: Duration) -> Result<Client, Failure> {
         let mut addresses: Vec<PeerName> = self.addresses_by_node.values().cloned().collect();
         // The leader comes first, because `false` sorts before `true`.
         addresses.sort_by_key(|address| Some(address) != self.leader_address.as_ref());
@@ -257,7 +257,7 @@ impl Cluster {
         let environment = Environment::system(bind_address)?;
         Ok(Client::open(
             &environment,
-            &self.credentials(caller)?,
+            &self.issue_credentials(caller)?,
             ClientConfig { addresses, timeout: request_timeout },
         )?)
     }

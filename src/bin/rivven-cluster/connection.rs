@@ -17,7 +17,7 @@ use rivven_cluster::quic::{
 
 use crate::file::credential_files;
 use crate::output::Failure;
-use crate::waiting::watch_quorum;
+use crate::waiting::spawn_no_quorum_notice;
 
 /// Default of `--timeout`.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -48,7 +48,7 @@ pub struct ClusterConfig {
     pub addresses: Vec<PeerName>,
     pub credentials: Credentials,
     /// The files from which `credentials` are reloaded.
-    files: CredentialFiles,
+    credential_files: CredentialFiles,
     /// The ID and generation of the cluster, if a file records them. The client refuses nodes of another lineage.
     pub lineage: Option<Lineage>,
     /// `None` if the configuration came from a [`ClientFile`].
@@ -96,9 +96,9 @@ impl ConnectionOptions {
         };
         // A client file from `--operator` needs no configuration file.
         if ClientFile::is_at(&self.config) || (operator_client_file.is_some() && !self.config.exists()) {
-            return self.read_client_file(operator_client_file);
+            return self.config_from_client_file(operator_client_file);
         }
-        let node_file = crate::file::read(&self.config)?;
+        let node_file = crate::file::read_node_file(&self.config)?;
         // `runnable` has the node's settings with their defaults filled in.
         let node_tls_paths = &node_file.runnable.tls;
         let files = match &self.operator {
@@ -112,14 +112,17 @@ impl ConnectionOptions {
         Ok(ClusterConfig {
             addresses: node_file.addresses(),
             credentials,
-            files,
+            credential_files: files,
             lineage: node_file.lineage(),
             node_file: Some(node_file),
         })
     }
 
     /// Reads the client file that `--operator` names, or else the one that `--config` names.
-    fn read_client_file(&self, operator_client_file: Option<&PathBuf>) -> Result<ClusterConfig, Failure> {
+    fn config_from_client_file(
+        &self,
+        operator_client_file: Option<&PathBuf>,
+    ) -> Result<ClusterConfig, Failure> {
         let path = operator_client_file.unwrap_or(&self.config);
         let is_config_explicit = self.config != Path::new(crate::file::default_path());
         let is_config_ignored = *path != self.config;
@@ -137,17 +140,23 @@ impl ConnectionOptions {
             files.certificate = key_stem.with_added_extension("pem");
             files.key = key_stem.with_added_extension("key");
         }
-        let ClientFile { addresses, lineage, .. } = crate::file::read_client(path)?;
-        Ok(ClusterConfig { addresses, credentials: files.read()?, files, lineage, node_file: None })
+        let ClientFile { addresses, lineage, .. } = crate::file::read_client_file(path)?;
+        Ok(ClusterConfig {
+            addresses,
+            credentials: files.read()?,
+            credential_files: files,
+            lineage,
+            node_file: None,
+        })
     }
 
     /// Opens a client that discovers the leader. Prints a notice to standard error if no quorum answers soon.
-    pub fn client(&self) -> Result<Client, Failure> {
-        self.client_with_default_timeout(DEFAULT_TIMEOUT)
+    pub fn connect(&self) -> Result<Client, Failure> {
+        self.connect_with_default_timeout(DEFAULT_TIMEOUT)
     }
 
     /// Opens a client for a command whose default for `--timeout` need not be [`DEFAULT_TIMEOUT`].
-    pub fn client_with_default_timeout(&self, default_timeout: Duration) -> Result<Client, Failure> {
+    pub fn connect_with_default_timeout(&self, default_timeout: Duration) -> Result<Client, Failure> {
         let cluster_config = self.read_cluster_config()?;
         let timeout = self.timeout.unwrap_or(default_timeout);
         if timeout.is_zero() {
@@ -156,8 +165,8 @@ impl ConnectionOptions {
             ));
         }
         let client = cluster_config.open_client(&cluster_config.credentials, timeout)?;
-        watch_quorum(&client, &cluster_config.addresses, timeout);
-        let ClusterConfig { credentials, files, node_file, .. } = cluster_config;
+        spawn_no_quorum_notice(&client, &cluster_config.addresses, timeout);
+        let ClusterConfig { credentials, credential_files: files, node_file, .. } = cluster_config;
         // Some commands run for months, so the client reloads its certificate when the files change.
         let reload_on_change =
             client.certificate_reloader().clone().follow(files, credentials, RENEWAL_INTERVAL);
@@ -180,7 +189,7 @@ impl ConnectionOptions {
             Some(node_file) => self.partition_settings(node_file)?,
             None => PartitionSettings::default(),
         };
-        let client = self.client()?;
+        let client = self.connect()?;
         let manager = PartitionManager::open(client.clone(), settings).await?;
         Ok((client, manager))
     }

@@ -9,7 +9,7 @@ use rivven_cluster::swim;
 use serde::Serialize;
 
 use crate::clock::timestamp;
-use crate::lines::EVENTS;
+use crate::lines::EVENT_QUEUE;
 
 /// An event with its time, in JSON.
 #[derive(Serialize)]
@@ -31,7 +31,7 @@ pub fn enable_timestamps() {
 pub fn print_line(line: &str) {
     let time_prefix =
         if TIMESTAMPS_ENABLED.load(Ordering::Relaxed) { timestamp() + " " } else { String::new() };
-    EVENTS.send(format!("{time_prefix}{line}\n").into_bytes());
+    EVENT_QUEUE.send(format!("{time_prefix}{line}\n").into_bytes());
 }
 
 /// Prints an event as JSON. Denied messages are left to the audit log, which has a rate limit.
@@ -45,7 +45,7 @@ pub fn print_json(event: &Event) {
         serde_json::to_string(event)
     };
     match encode_result {
-        Ok(line) => EVENTS.send(format!("{line}\n").into_bytes()),
+        Ok(line) => EVENT_QUEUE.send(format!("{line}\n").into_bytes()),
         Err(error) => tracing::error!("cannot print an event: {error}"),
     }
 }

@@ -22,7 +22,7 @@ pub fn default_path() -> &'static OsStr {
 }
 
 /// Reads the configuration file of a node. The error has advice if the file is missing, or is a PEM file.
-pub fn read(path: &Path) -> Result<NodeFile, Failure> {
+pub fn read_node_file(path: &Path) -> Result<NodeFile, Failure> {
     NodeFile::read(path).map_err(|error| {
         if matches!(path.try_exists(), Ok(false)) {
             Failure(format!(
@@ -39,7 +39,7 @@ pub fn read(path: &Path) -> Result<NodeFile, Failure> {
 /// Reads a client file, which `access issue` writes: certificate, key, CA and addresses in one PEM file.
 ///
 /// If the path is a bare certificate with a separate key, such as the `client.pem` of `init`, the error says how to use it.
-pub fn read_client(path: &Path) -> Result<ClientFile, Failure> {
+pub fn read_client_file(path: &Path) -> Result<ClientFile, Failure> {
     ClientFile::read(path).map_err(|error| {
         let has_separate_key = path.with_extension("key").is_file();
 if !has_separate_key {
@@ -66,7 +66,7 @@ pub fn directory_of(config_path: &Path) -> Result<&Path, Failure> {
 
 /// Reads the configuration file of a node, and the certificate, key and CA that it names.
 pub fn read_with_credentials(path: &Path) -> Result<(NodeFile, Credentials), Failure> {
-    let node_file = read(path)?;
+    let node_file = read_node_file(path)?;
     let credentials = node_file.settings.credentials(path, &node_file.runnable.tls.files())?;
     Ok((node_file, credentials))
 }

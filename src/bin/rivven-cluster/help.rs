@@ -22,7 +22,7 @@ const GROUPS: &[(&str, &[&str])] = &[
 ];
 
 /// Returns `root` with a help template that lists its commands by group.
-pub fn grouped(root: Command) -> Command {
+pub fn with_grouped_commands(root: Command) -> Command {
     // The `help` command exists only after `build`. `root` itself stays unbuilt, because clap must derive the usage lines
     // of the subcommands when it parses the arguments.
     let mut built_root = root.clone();
@@ -75,7 +75,7 @@ mod tests {
 
     fn help(arguments: &[&str]) -> String {
         let line = ["rivven-cluster"].iter().chain(arguments);
-        let shown = grouped(Arguments::command()).try_get_matches_from(line).unwrap_err();
+        let shown = with_grouped_commands(Arguments::command()).try_get_matches_from(line).unwrap_err();
         assert_eq!(shown.kind(), ErrorKind::DisplayHelp);
         shown.to_string()
     }

@@ -52,7 +52,8 @@ impl SetupOptions {
     /// Checks that this host has the IP address of `--metrics`.
     fn check_metrics_address(&self) -> Result<(), Failure> {
         let Some(address) = self.metrics else { return Ok(()) };
-        check::check_is_local(address).map_err(|problem| Failure(format!("--metrics {address}: {problem}")))
+        check::check_host_has_address(address)
+            .map_err(|problem| Failure(format!("--metrics {address}: {problem}")))
     }
 
     fn node_options(&self) -> NodeOptions {
@@ -270,7 +271,7 @@ impl UnattendedOptions {
     /// Waits until there is no [`HOLD_FILE`] and, with `--join`, until the node is set up and can start.
     ///
     /// If the hold file appears during the join, the join is canceled, and repeated after that file is deleted.
-    pub async fn prepare(&self, config_path: &Path) -> Result<(), Failure> {
+    pub async fn wait_until_startable(&self, config_path: &Path) -> Result<(), Failure> {
         let hold_path = config_path.with_file_name(HOLD_FILE);
         loop {
             if hold_path.exists() {

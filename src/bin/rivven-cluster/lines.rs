@@ -18,7 +18,7 @@ const QUEUED_LINES_MAX: usize = 8192;
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Events of a node, on the standard output.
-pub static EVENTS: LineQueue = LineQueue {
+pub static EVENT_QUEUE: LineQueue = LineQueue {
     thread_name: "rivven events",
     report_dropped: |dropped_count| {
         tracing::warn!("standard output was blocked: {dropped_count} events are missing from it");
@@ -29,7 +29,7 @@ pub static EVENTS: LineQueue = LineQueue {
     dropped_count: AtomicU64::new(0),
 };
 /// Log of the program, on the standard error.
-pub static LOG: LineQueue = LineQueue {
+pub static LOG_QUEUE: LineQueue = LineQueue {
     thread_name: "rivven log",
     report_dropped: |dropped_count| {
         Some(format!("standard error was blocked: {dropped_count} lines are missing here\n"))

@@ -72,7 +72,7 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use rivven_cluster::driver::{AUDIT_TARGET, run_dedicated};
 use rivven_cluster::primitives::redact;
 
-use crate::lines::{EVENTS, LOG};
+use crate::lines::{EVENT_QUEUE, LOG_QUEUE};
 use crate::output::Failure;
 
 #[global_allocator]
@@ -173,7 +173,7 @@ fn log_filter(command: &Command) -> tracing_subscriber::EnvFilter {
 }
 
 fn main() -> ExitCode {
-    let mut root_command = help::grouped(Arguments::command());
+    let mut root_command = help::with_grouped_commands(Arguments::command());
     let matches = match root_command.try_get_matches_from_mut(std::env::args_os()) {
         Ok(matches) => matches,
         // Clap would print a secret from the command line. This crate's `eprintln!` redacts it.
@@ -189,21 +189,21 @@ fn main() -> ExitCode {
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     init_logging(&arguments.command);
     if let Command::Run(options) = &arguments.command {
-        memory::tune_for_node(&options.config);
+        memory::tune_allocator_for_node(&options.config);
     } else if matches!(arguments.command, Command::Backup(_) | Command::Restore(_)) {
-        memory::tune_for_small_budget();
+        memory::tune_allocator_for_small_budget();
     }
     if !has_own_signal_handlers(&arguments.command) {
         signals::handle_signals_as_pid_1();
     }
     let exit_code = run_to_completion(arguments.command).unwrap_or_else(|failure| {
         // Unlike `eprintln!`, this queue does not block if nothing reads standard error.
-        LOG.send(format!("error: {failure}\n").into_bytes());
+        LOG_QUEUE.send(format!("error: {failure}\n").into_bytes());
         ExitCode::FAILURE
     });
     // Background threads write these two queues to standard output and standard error.
-    EVENTS.flush();
-    LOG.flush();
+    EVENT_QUEUE.flush();
+    LOG_QUEUE.flush();
     exit_code
 }
 
@@ -216,9 +216,9 @@ fn init_logging(command: &Command) {
     let is_color_disabled = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     let uses_color = io::stderr().is_terminal() && !is_color_disabled;
     // If the thread that writes the log cannot be started, log lines are written synchronously.
-    let _ = LOG.start(&io::stderr());
+    let _ = LOG_QUEUE.start(&io::stderr());
     tracing_subscriber::fmt()
-        .with_writer(|| lines::Writer(&LOG))
+        .with_writer(|| lines::Writer(&LOG_QUEUE))
         .with_ansi(uses_color)
         .with_env_filter(log_filter(command))
         .log_internal_errors(false)

@@ -167,7 +167,7 @@ async fn change_members(
 ///
 /// Fails at once if no leader answers, because each later request would wait for the whole timeout.
 async fn connect_to_leader(connection: &ConnectionOptions) -> Result<(Client, Members), Failure> {
-    let client = connection.client()?;
+    let client = connection.connect()?;
     let members = client.members().await?;
     if !is_from_leader(&members) {
         return Err(Failure("no leader answers, so nothing was changed".to_owned()));
@@ -245,7 +245,7 @@ struct MemberList {
 }
 
 async fn list(connection: &ConnectionOptions, json: bool) -> Result<(), Failure> {
-    let client = connection.client()?;
+    let client = connection.connect()?;
     let members = client.members().await?;
     let pending_joins = if is_from_leader(&members) {
         client.pending_joins().await?
@@ -305,7 +305,7 @@ pub async fn transfer(options: &TransferOptions) -> Result<(), Failure> {
 pub async fn leave(options: &LeaveOptions) -> Result<(), Failure> {
     let connection =
         ConnectionOptions { config: options.config.clone(), operator: None, timeout: options.timeout };
-    let node = crate::file::read(&options.config)?.settings.node_id;
+    let node = crate::file::read_node_file(&options.config)?.settings.node_id;
     let (client, members) = connect_to_leader(&connection).await?;
     let steps = vec![Step::Remove(node)];
     warn_of_removals(&client, &members, &steps).await?;

@@ -21,7 +21,7 @@ const SMALL_BUDGET_VARIABLES: &[(&str, &str)] = &[(PURGE_DELAY_VARIABLE, "0"), (
 const LARGE_BUDGET_SNAPSHOT_BYTES_MIN: u64 = 32 * 1024 * 1024;
 
 /// Sets the allocator up for the node of a configuration file. If the file is missing or invalid, the budget counts as small.
-pub fn tune_for_node(config_path: &Path) {
+pub fn tune_allocator_for_node(config_path: &Path) {
     // If the path is a pipe, reading it here would leave nothing for the node to read.
     let has_large_budget = config_path.is_file()
         && NodeFile::read(config_path)
@@ -30,7 +30,7 @@ pub fn tune_for_node(config_path: &Path) {
 }
 
 /// Sets the allocator up for a command that may share the memory limit of a node's container.
-pub fn tune_for_small_budget() {
+pub fn tune_allocator_for_small_budget() {
     re_execute_with(SMALL_BUDGET_VARIABLES);
 }
 

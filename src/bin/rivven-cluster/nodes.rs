@@ -90,7 +90,7 @@ pub async fn nodes(options: &Options) -> Result<(), Failure> {
     match &options.action {
         Action::List { connection, json } => {
             let (client, manager) = connection.open_partition_manager().await?;
-            manager.with_metadata(|metadata| list(metadata, *json))?;
+            manager.with_metadata(|metadata| print_nodes(metadata, *json))?;
             client.close();
         }
         Action::Drain { connection, node } => {
@@ -99,7 +99,9 @@ pub async fn nodes(options: &Options) -> Result<(), Failure> {
             println!("node {node} is draining; `rivven-cluster plan show` shows the progress");
             client.close();
         }
-        Action::Features { connection, raise } => features(&connection.for_administration(), *raise).await?,
+        Action::Features { connection, raise } => {
+            show_or_raise_feature_level(&connection.for_administration(), *raise).await?
+        }
         Action::Undrain { connection, node } => {
             let (client, manager) = connection.for_administration().open_partition_manager().await?;
             manager.set_draining(to_node_id(*node)?, false).await?;
@@ -111,8 +113,11 @@ pub async fn nodes(options: &Options) -> Result<(), Failure> {
 }
 
 /// Prints the feature level of the cluster, and the highest level that each node supports. Raises the former on request.
-async fn features(connection: &ConnectionOptions, should_raise: bool) -> Result<(), Failure> {
-    let client = connection.client()?;
+async fn show_or_raise_feature_level(
+    connection: &ConnectionOptions,
+    should_raise: bool,
+) -> Result<(), Failure> {
+    let client = connection.connect()?;
     let (_log_index, metadata) = client.metadata().await?;
     let current_level = metadata.feature_level();
     println!("the cluster is at feature level {current_level}");
@@ -150,7 +155,7 @@ async fn features(connection: &ConnectionOptions, should_raise: bool) -> Result<
     Ok(())
 }
 
-fn list(metadata: &Metadata, json: bool) -> Result<(), Failure> {
+fn print_nodes(metadata: &Metadata, json: bool) -> Result<(), Failure> {
     let mut rows = Vec::new();
     for (node, record) in metadata.nodes() {
         let hosted_partitions = || metadata.partitions_of(node).filter_map(|id| metadata.partition(id));
@@ -192,7 +197,7 @@ fn describe_state(record: &NodeRecord) -> String {
 
 pub async fn explain(options: &ExplainOptions) -> Result<(), Failure> {
     let ExplainTarget::Node { connection, node, json } = &options.target;
-    let client = connection.client()?;
+    let client = connection.connect()?;
     let explanation = client.explain(to_node_id(*node)?).await?;
     client.close();
     if *json {

@@ -69,7 +69,7 @@ type ReadOnlyStore = SegmentStorage<ReadOnly<SystemFolder>>;
 /// Opens the store in the data directory `path` without changing it. Fails while the node is running.
 pub fn open_store(path: &Path, owner: &Owner) -> Result<ReadOnlyStore, Failure> {
     let read_only_folder = SystemFolder::look(path)?;
-    check_no_unfinished_recovery(&read_only_folder)?;
+    check_no_unfinished_quarantine_or_restore(&read_only_folder)?;
     // Only new segments get a salt, and this store writes none.
     let unused_salt = 0;
     let ignore_progress = |_| {};
@@ -93,7 +93,7 @@ fn with_salvage_advice(error: StorageError) -> Failure {
 }
 
 /// Rejects a data directory in which the quarantine of a damaged store, or a restore from a backup, is unfinished.
-pub fn check_no_unfinished_recovery(folder: &impl Folder) -> Result<(), Failure> {
+pub fn check_no_unfinished_quarantine_or_restore(folder: &impl Folder) -> Result<(), Failure> {
     if is_being_quarantined(folder)? {
         let location = folder.place();
         return Err(Failure(format!(

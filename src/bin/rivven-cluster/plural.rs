@@ -13,7 +13,7 @@ pub fn counted(count: impl Display, noun: &str) -> String {
 }
 
 /// Returns "1 record is" or "2 records are".
-pub fn counted_are(count: impl Display, noun: &str) -> String {
+pub fn counted_with_verb(count: impl Display, noun: &str) -> String {
     let verb = if count.to_string() == "1" { "is" } else { "are" };
     format!("{} {verb}", counted(count, noun))
 }

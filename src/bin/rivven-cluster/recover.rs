@@ -8,7 +8,7 @@ use rivven_cluster::node::{ForcedRecovery, Holdings, Superseded};
 use rivven_cluster::quic::system_entropy;
 
 use crate::confirm::confirm_by_name;
-use crate::offline::check_no_unfinished_recovery;
+use crate::offline::check_no_unfinished_quarantine_or_restore;
 use crate::output::Failure;
 
 /// Make a stopped node the only voter after permanent quorum loss.
@@ -33,7 +33,7 @@ pub struct Options {
 }
 
 pub fn recover(options: &Options) -> Result<(), Failure> {
-    let node_file = crate::file::read(&options.config)?;
+    let node_file = crate::file::read_node_file(&options.config)?;
     let (owner, mut storage) = open_store_for_writing(&node_file)?;
     let durable_state = storage.recover()?;
     let wall_time = TokioClock::start().wall();
@@ -90,7 +90,7 @@ pub fn open_store_for_writing(
     let owner = Owner { cluster: credentials.identity().cluster.clone(), node: node_file.settings.node_id };
     // `claim` takes the lock on the directory.
     let folder = SystemFolder::claim(&node_file.runnable.data_dir)?;
-    check_no_unfinished_recovery(&folder)?;
+    check_no_unfinished_quarantine_or_restore(&folder)?;
     let mut salt_rng = system_entropy()?.stream("segment salt", 0);
     let salt = salt_rng.draw();
     let storage = SegmentStorage::resume(folder, &owner, salt, |_progress| {})?;

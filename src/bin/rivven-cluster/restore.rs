@@ -124,7 +124,7 @@ fn abandon(config_path: &Path) -> Result<(), Failure> {
     let (was_unfinished, data_dir) = if has_only_data_dir {
         (open_node_folder(config_path)?.abandon_restore()?, config_path.with_file_name("data"))
     } else {
-        let node_file = file::read(config_path)?;
+        let node_file = file::read_node_file(config_path)?;
         (node_file.abandon_restore()?, node_file.runnable.data_dir)
     };
     let data_dir = data_dir.display();
@@ -219,7 +219,7 @@ fn confirm_and_restore(
         warn_of_missing_operator_certificate(config_path);
     } else {
         print_new_node(config_path)?;
-        warn_of_missing_root(config_path);
+        warn_of_missing_root_ca(config_path);
     }
     warn_of_revoked_operator(config_path, &preliminary_recovery);
     Ok(Outcome::Restored)
@@ -262,7 +262,7 @@ fn warn_of_revoked_operator(config_path: &Path, recovery: &ForcedRecovery) {
 }
 
 /// Warns if the restored node trusts nothing but an intermediate CA.
-fn warn_of_missing_root(config_path: &Path) {
+fn warn_of_missing_root_ca(config_path: &Path) {
     let authority_dir = config_path.with_file_name("authority");
     let trusted_ca_path = config_path.with_file_name("ca.pem");
     let trusts_only_own_ca =

@@ -30,7 +30,7 @@ pub struct Options {
 }
 
 pub fn resume(options: &Options) -> Result<(), Failure> {
-    let node_file = crate::file::read(&options.config)?;
+    let node_file = crate::file::read_node_file(&options.config)?;
     let (owner, mut storage) = open_store_for_writing(&node_file)?;
     let durable_state = storage.recover()?;
     // `resume` only returns the write that clears the halt. Both results are `None` unless the node is superseded.

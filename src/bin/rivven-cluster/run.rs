@@ -13,7 +13,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::events::{enable_timestamps, print_json, print_line, print_text};
 use crate::join::UnattendedOptions;
-use crate::lines::{EVENTS, LOG};
+use crate::lines::{EVENT_QUEUE, LOG_QUEUE};
 use crate::output::Failure;
 use crate::signals::Signals;
 use crate::supervisor::Supervisor;
@@ -80,7 +80,7 @@ pub async fn run(options: &Options) -> Result<ExitCode, Failure> {
         Err(RunError::Transient(failure)) => Err(failure),
         Err(RunError::Permanent(failure)) => {
             // Printed here, because returning the failure would make the exit code 1.
-            LOG.send(format!("error: {failure}\n").into_bytes());
+            LOG_QUEUE.send(format!("error: {failure}\n").into_bytes());
             Ok(ExitCode::from(EXIT_PERMANENT_FAILURE))
         }
     }
@@ -88,19 +88,19 @@ pub async fn run(options: &Options) -> Result<ExitCode, Failure> {
 
 async fn run_node(options: &Options) -> Result<(), RunError> {
     // Starts the thread that writes the queued event lines to standard output.
-    EVENTS.start(&std::io::stdout())?;
+    EVENT_QUEUE.start(&std::io::stdout())?;
     let mut stop_signals =
         Signals::listen(&[SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()])?;
     let dump_signal = signal(SignalKind::user_defined1())?;
     // Waits while the `hold` file exists and, with `--join`, until the node is set up.
     tokio::select! {
         biased;
-        wait_result = options.unattended.prepare(&options.config) => {
+        wait_result = options.unattended.wait_until_startable(&options.config) => {
             wait_result.map_err(RunError::Permanent)?;
         }
         _ = stop_signals.next() => return Ok(()),
     }
-    let mut node_file = crate::file::read(&options.config).map_err(RunError::Permanent)?;
+    let mut node_file = crate::file::read_node_file(&options.config).map_err(RunError::Permanent)?;
     // To *found* a cluster is to bootstrap it. `--found` forces that.
     node_file.founds = options.found;
     if let Some(directory) = &options.authority {

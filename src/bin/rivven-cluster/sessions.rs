@@ -61,7 +61,7 @@ fn parse_selector(text: &str) -> Result<SessionSelector, String> {
 pub async fn session(options: &Options) -> Result<(), Failure> {
     let action = &options.action;
     let (Action::List { connection, .. } | Action::End { connection, .. }) = action;
-    let client = connection.for_administration().client()?;
+    let client = connection.for_administration().connect()?;
     match action {
         Action::List { selector, json, .. } => {
             let sessions = client.sessions(selector.unwrap_or(SessionSelector::All)).await?;

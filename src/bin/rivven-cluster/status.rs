@@ -72,7 +72,7 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
         Err(_) => Err("no answer in time".to_owned()),
     };
     client.close();
-    let readiness_result = readiness(&status, &health_result);
+    let readiness_result = check_readiness(&status, &health_result);
     // `None` if the request has failed, or if the node runs an earlier version.
     let health = health_result.ok().flatten();
     if options.json {
@@ -91,7 +91,7 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
 }
 
 /// Checks whether the node is ready. A node whose health request has failed is not ready.
-fn readiness(status: &Status, health: &Result<Option<Health>, String>) -> Result<(), NotReady> {
+fn check_readiness(status: &Status, health: &Result<Option<Health>, String>) -> Result<(), NotReady> {
     match health {
         Ok(Some(health)) => health.ready.clone(),
         #[expect(deprecated, reason = "a node of an earlier version reports nothing better")]

@@ -72,7 +72,7 @@ pub async fn token(options: &Options) -> Result<(), Failure> {
     | Action::List { connection, .. }
     | Action::Revoke { connection, .. }
     | Action::Sign { connection, .. }) = action;
-    let client = connection.for_administration().client()?;
+    let client = connection.for_administration().connect()?;
     match action {
         Action::Create { uses, ttl: ttl_seconds, .. } => {
             println!("{}", client.create_token(*uses, Duration::from_secs(*ttl_seconds)).await?)

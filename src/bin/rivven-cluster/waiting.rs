@@ -1,7 +1,7 @@
 //! Says on standard error what a command waits for, once it has waited for 1.5 s.
 //!
 //! Most commands wait only for a quorum. The client retries silently, and a command cannot tell a missing quorum from a
-//! long poll or a held lock. So [`watch_quorum`] sends a linearizable read as a probe beside the command, and reports if the
+//! long poll or a held lock. So [`spawn_no_quorum_notice`] sends a linearizable read as a probe beside the command, and reports if the
 //! probe gets no answer. A command that also waits for something else wraps that wait in [`with_wait_notice`].
 
 use std::pin::pin;
@@ -32,7 +32,7 @@ pub async fn with_wait_notice<T>(awaited: &str, work: impl Future<Output = T>) -
 }
 
 /// Spawns a task that prints a notice if no quorum answers. `addresses` and `timeout` are those of `client`.
-pub fn watch_quorum(client: &Client, addresses: &[PeerName], timeout: Duration) {
+pub fn spawn_no_quorum_notice(client: &Client, addresses: &[PeerName], timeout: Duration) {
     // The probe never times out.
     let client = client.with_timeout(Duration::MAX);
     let address_list = addresses.iter().map(PeerName::as_str).collect::<Vec<_>>().join(", ");

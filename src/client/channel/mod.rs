@@ -39,7 +39,7 @@ use crate::base::time::Instant;
 use crate::node::protocol::request::Direction;
 use crate::node::{Rejection, Reply, Request};
 use crate::partition::replicas::exchange::{
-    Addressed, Exchange, Exchanged, MailboxId, questions_max, record_bytes_of,
+    Addressed, Exchange, Exchanged, MailboxId, charged_bytes_of, questions_max,
 };
 
 /// Time for which a node holds an exchange while it has no answers.
@@ -69,10 +69,10 @@ pub(crate) struct Channel {
     /// `Write` for producers, and `Read` for consumers.
     direction: Direction,
     /// Random ID of the current session with the node. It is replaced whenever answers may have been lost.
-    session: u64,
+    session_id: u64,
     session_rng: Stream,
     /// The mailbox that the next reply must name. Another one means that the node has lost the session. `None` accepts any.
-    mailbox: Option<MailboxId>,
+    expected_mailbox: Option<MailboxId>,
     /// Last value of the counter from which both the tags of questions and the numbers of exchanges are taken.
     last_issued_number: u64,
     /// Questions that are not sent yet.
@@ -90,10 +90,10 @@ pub(crate) struct Channel {
     window: Window,
     /// Bytes of records in the longest recent reply, as an estimate for the next. The last reply alone could be short, and would
     /// then admit so many polls that new questions would not fit into the window.
-    recent_reply_bytes_max: usize,
+    longest_recent_reply_bytes: usize,
     /// Whether the last reply had as many bytes of records as its exchange allowed. The node then has more records, even if no
     /// question is urgent.
-    has_exhausted_grant: bool,
+    was_last_reply_full: bool,
     /// End of the backoff after a failed exchange.
     poll_backoff_until: Instant,
     /// Outcomes that the caller has not taken yet, each with the tag of its question.
@@ -128,11 +128,11 @@ struct OpenQuestion {
 /// An exchange that was sent, and has no reply yet.
 #[derive(Debug)]
 struct ExchangeInFlight {
-    session: u64,
+    session_id: u64,
     /// Bytes of the batches that it carries.
     payload_bytes: usize,
     /// Bytes of records that the reply may contain.
-    granted_bytes: usize,
+    reply_bytes_max: usize,
     /// `false` for a poll, which only fetches answers.
     has_questions: bool,
     sent_at: Instant,
@@ -142,9 +142,9 @@ impl Channel {
     pub(crate) fn new(direction: Direction, mut session_rng: Stream) -> Channel {
         Channel {
             direction,
-            session: session_rng.draw(),
+            session_id: session_rng.draw(),
             session_rng,
-            mailbox: None,
+            expected_mailbox: None,
             last_issued_number: 0,
             queued_questions: FairQueue::default(),
             queue_keys_by_tag: SortedMap::new(),
@@ -153,8 +153,8 @@ impl Channel {
             backlog_bytes: 0,
             exchanges_in_flight: SortedMap::new(),
             window: Window::default(),
-            recent_reply_bytes_max: 0,
-            has_exhausted_grant: false,
+            longest_recent_reply_bytes: 0,
+            was_last_reply_full: false,
             poll_backoff_until: Instant::ORIGIN,
             outcomes: VecDeque::new(),
         }
@@ -173,7 +173,7 @@ impl Channel {
     }
 
     /// Returns whether a question waits to be sent.
-    pub(crate) fn has_queued(&self) -> bool {
+    pub(crate) fn has_queued_questions(&self) -> bool {
         !self.queued_questions.is_empty()
     }
 
@@ -218,7 +218,7 @@ impl Channel {
     }
 
     /// Returns the size of the window in bytes.
-    pub(crate) fn limit_bytes(&self) -> usize {
+    pub(crate) fn window_bytes(&self) -> usize {
         match self.direction {
             Direction::Write => self.window.limit_bytes(),
             Direction::Read => {
@@ -233,17 +233,18 @@ impl Channel {
 
     /// Returns whether the consumers have asked for less than two windows of records, which is too few to keep the link busy.
     pub(crate) fn can_read_ahead(&self) -> bool {
-        self.backlog_bytes < 2 * self.limit_bytes()
+        self.backlog_bytes < 2 * self.window_bytes()
     }
 
     /// Returns the next exchange that is to be sent, with its number.
     pub(crate) fn next_exchange(&mut self, now: Instant) -> Option<(u64, Request)> {
-        let window_bytes = self.limit_bytes();
+        let window_bytes = self.window_bytes();
         // A *chunk* is the part of the window that one exchange may carry, or receive in its reply.
         let chunk_bytes = window_bytes.div_ceil(CHUNKS_PER_WINDOW);
         let mut exchange_count_in_flight = 0;
         let mut bytes_in_flight = 0;
-        for exchange in self.exchanges_in_flight.values().filter(|exchange| exchange.session == self.session)
+        for exchange in
+            self.exchanges_in_flight.values().filter(|exchange| exchange.session_id == self.session_id)
         {
             exchange_count_in_flight += 1;
             bytes_in_flight += exchange.payload_bytes;
@@ -253,7 +254,7 @@ impl Channel {
                 exchange_count_in_flight < WRITE_EXCHANGES_MAX && bytes_in_flight < window_bytes
             }
             Direction::Read => {
-                let expected_reply_bytes = chunk_bytes.max(self.recent_reply_bytes_max);
+                let expected_reply_bytes = chunk_bytes.max(self.longest_recent_reply_bytes);
                 let replies_per_window = window_bytes / expected_reply_bytes;
                 exchange_count_in_flight < replies_per_window.max(READ_EXCHANGES_MIN)
             }
@@ -262,7 +263,7 @@ impl Channel {
         // answer that they expect soon.
         let wanted_poll_count = match self.direction {
             Direction::Write => 1,
-            Direction::Read if self.has_exhausted_grant => self.open_questions.len(),
+            Direction::Read if self.was_last_reply_full => self.open_questions.len(),
             Direction::Read => self.urgent_question_count.max(1),
         };
         let is_poll_due = !self.open_questions.is_empty()
@@ -303,14 +304,14 @@ impl Channel {
             questions.push((tag, addressed));
         }
         let has_batch = questions.iter().any(|(_, addressed)| addressed.question.as_produce().is_some());
-        let session = self.session;
+        let session = self.session_id;
         let has_questions = !questions.is_empty();
         self.exchanges_in_flight.insert(
             exchange_number,
             ExchangeInFlight {
-                session,
+                session_id: session,
                 payload_bytes,
-                granted_bytes: chunk_bytes,
+                reply_bytes_max: chunk_bytes,
                 has_questions,
                 sent_at: now,
             },
@@ -328,7 +329,7 @@ impl Channel {
         result: Result<Reply, Failure>,
     ) {
         let Some(exchange) = self.exchanges_in_flight.remove(&exchange_number) else { return };
-        if exchange.session != self.session {
+        if exchange.session_id != self.session_id {
             return;
         }
         let rejection_or_failure = match result {
@@ -369,14 +370,14 @@ impl Channel {
     fn handle_answers(&mut self, now: Instant, exchange: &ExchangeInFlight, reply: Exchanged) {
         let Exchanged { cluster, mailbox, answers } = reply;
         self.window.record_round_trip(now.saturating_since(exchange.sent_at));
-        let reply_bytes: usize = answers.iter().map(|(_, answer)| record_bytes_of(answer)).sum();
+        let reply_bytes: usize = answers.iter().map(|(_, answer)| charged_bytes_of(answer)).sum();
         self.window.acknowledge(now, exchange.payload_bytes + reply_bytes);
         if reply_bytes > 0 {
             // The maximum decays by a sixteenth with each reply that has records.
-            let decayed_max = self.recent_reply_bytes_max - self.recent_reply_bytes_max / 16;
-            self.recent_reply_bytes_max = reply_bytes.max(decayed_max);
+            let decayed_max = self.longest_recent_reply_bytes - self.longest_recent_reply_bytes / 16;
+            self.longest_recent_reply_bytes = reply_bytes.max(decayed_max);
         }
-        self.has_exhausted_grant = reply_bytes >= exchange.granted_bytes;
+        self.was_last_reply_full = reply_bytes >= exchange.reply_bytes_max;
         for (tag, answer) in answers {
             let was_open = self.close_question(tag);
             if was_open {
@@ -385,13 +386,13 @@ impl Channel {
                 self.outcomes.push_back((tag, outcome));
             }
         }
-        let expected_mailbox = *self.mailbox.get_or_insert(mailbox);
+        let expected_mailbox = *self.expected_mailbox.get_or_insert(mailbox);
         if mailbox != expected_mailbox {
             self.reset_session("the node has restarted, or has dropped an idle session".to_owned());
         }
         // The node may drop an idle mailbox. With nothing outstanding no answer is lost, so any mailbox is accepted next time.
         if self.open_questions.is_empty() && self.exchanges_in_flight.is_empty() {
-            self.mailbox = None;
+            self.expected_mailbox = None;
         }
     }
 
@@ -401,8 +402,8 @@ impl Channel {
             self.close_question(tag);
             self.fail_question(tag, Err(Failure::Lost(reason.clone())));
         }
-        self.session = self.session_rng.draw();
-        self.mailbox = None;
+        self.session_id = self.session_rng.draw();
+        self.expected_mailbox = None;
     }
 
     /// Takes the next outcome of a question, with its tag.

@@ -70,7 +70,7 @@ fn full_reply_opens_the_window_until_the_node_has_no_more_records() {
     let mut channel = channel(Direction::Read, 64, &idle_read());
     let first = sent(&mut channel);
     assert_eq!(first.len(), 1);
-    channel.handle_exchange_result(NOW, first[0], Ok(full(1, channel.limit_bytes() / CHUNKS_PER_WINDOW)));
+    channel.handle_exchange_result(NOW, first[0], Ok(full(1, channel.window_bytes() / CHUNKS_PER_WINDOW)));
     let polls = sent(&mut channel);
     assert_eq!(polls.len(), CHUNKS_PER_WINDOW);
     for number in polls {

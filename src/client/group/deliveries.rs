@@ -125,7 +125,7 @@ impl Deliveries {
     }
 
     /// Returns the position after the taken records.
-    pub(super) fn position_after_taken(&self) -> Option<&RecordPosition> {
+    pub(super) fn in_progress_end_position(&self) -> Option<&RecordPosition> {
         self.in_progress.as_ref().map(|run| &run.end_position)
     }
 
@@ -137,7 +137,7 @@ impl Deliveries {
         if is_last_part_finished { None } else { Some(run.partition_number()) }
     }
 
-    pub(super) fn has_ready(&self) -> bool {
+    pub(super) fn has_ready_records(&self) -> bool {
         !self.ready.is_empty()
     }
 
@@ -151,7 +151,7 @@ impl Deliveries {
     }
 
     /// Drops the taken records that precede `position`, even if they were put back since. Returns whether it has dropped any.
-    pub(super) fn drop_before(&mut self, position: &RecordPosition) -> bool {
+    pub(super) fn drop_taken_before(&mut self, position: &RecordPosition) -> bool {
         let run = if let Some(run) = &mut self.in_progress {
             run
         } else if let Some(run) = self.ready.front_mut()
@@ -172,23 +172,23 @@ impl Deliveries {
     }
 
     /// Marks the taken records as finished. Returns the position after them, unless all of them were finished or committed before.
-    pub(super) fn finish(&mut self) -> Option<RecordPosition> {
+    pub(super) fn finish_taken(&mut self) -> Option<RecordPosition> {
         let run = self.in_progress.take()?;
         if run.records.is_empty() { None } else { Some(run.end_position) }
     }
 
     /// Drops the waiting records of the partitions that are not wanted.
-    pub(super) fn retain_ready(&mut self, is_wanted: impl Fn(u32) -> bool) {
+    pub(super) fn retain_ready_records(&mut self, is_wanted: impl Fn(u32) -> bool) {
         self.ready.retain(|run| is_wanted(run.partition_number()));
     }
 
     /// Drops all waiting records.
-    pub(super) fn clear_ready(&mut self) {
+    pub(super) fn clear_ready_records(&mut self) {
         self.ready.clear();
     }
 
     /// Forgets the taken records if they belong to this partition.
-    pub(super) fn forget_taken(&mut self, partition_number: u32) {
+    pub(super) fn forget_in_progress(&mut self, partition_number: u32) {
         if let Some(run) = &self.in_progress
             && run.partition_number() == partition_number
         {

@@ -173,7 +173,7 @@ pub struct Group {
     /// What this member has to acquire and revoke. `None` if that must be computed again.
     rebalance: Option<Rebalance>,
     /// Partitions that this member owns, by partition number. A revoked partition stays owned until it is released.
-    owned: SortedMap<u32, OwnedPartition>,
+    owned_partitions: SortedMap<u32, OwnedPartition>,
     /// For each revoked partition, which is no longer read, the deadline for the application to finish its records.
     revocation_deadlines: SortedMap<u32, Instant>,
     /// The records that were read: those that are *ready* for the application, and those that it has *taken*.
@@ -289,7 +289,7 @@ impl Group {
             watched_until: LogIndex::default(),
             watch_state: WatchState::NeedsScan,
             rebalance: None,
-            owned: SortedMap::new(),
+            owned_partitions: SortedMap::new(),
             revocation_deadlines: SortedMap::new(),
             deliveries: Deliveries::default(),
             uncommitted_positions: SortedMap::new(),
@@ -330,7 +330,7 @@ impl Group {
     pub fn finish_before(&mut self, now: Instant, offset: Offset) {
         self.now = now;
         if let Some(position) = self.deliveries.mark_partly_finished(offset) {
-            let has_advanced = self.deliveries.drop_before(&position);
+            let has_advanced = self.deliveries.drop_taken_before(&position);
             if has_advanced {
                 self.mark_processed(position);
             }
@@ -358,7 +358,7 @@ impl Group {
     /// Returns whether the member still reads the partition under which it has received this token.
     #[must_use]
     pub fn reads(&self, partition_number: u32, token: LogIndex) -> bool {
-        let is_owned = self.owned.get(&partition_number).is_some_and(|owned| owned.token == token);
+        let is_owned = self.owned_partitions.get(&partition_number).is_some_and(|owned| owned.token == token);
         let is_active = !self.is_leaving && !matches!(self.request_state, RequestState::Ended);
         is_owned && is_active && !self.revocation_deadlines.contains_key(&partition_number)
     }
@@ -372,7 +372,7 @@ impl Group {
     /// Returns whether the application has taken unfinished records of a partition that the member still owns.
     #[must_use]
     pub fn has_work(&self) -> bool {
-        self.deliveries.position_after_taken().is_some()
+        self.deliveries.in_progress_end_position().is_some()
     }
 
     /// Returns whether a [`GroupInput::Commit`] is in progress. Do not pass another one while it is.
@@ -385,16 +385,16 @@ impl Group {
     #[must_use]
     pub fn is_at_end(&self) -> bool {
         let has_full_share =
-            self.rebalance.as_ref().is_some_and(|rebalance| rebalance.quota == self.owned.len());
+            self.rebalance.as_ref().is_some_and(|rebalance| rebalance.quota == self.owned_partitions.len());
         if !has_full_share || self.is_leaving {
             return false;
         }
-        !self.deliveries.has_ready() && self.owned.values().all(|owned| owned.is_at_end)
+        !self.deliveries.has_ready_records() && self.owned_partitions.values().all(|owned| owned.is_at_end)
     }
 
     /// Returns the numbers of the partitions that the member owns.
     pub fn partitions(&self) -> impl Iterator<Item = u32> {
-        self.owned.keys().copied()
+        self.owned_partitions.keys().copied()
     }
 
     fn on_input(&mut self, input: GroupInput) -> Result<(), ClientError> {
@@ -420,7 +420,7 @@ impl Group {
             GroupInput::Transacted(transacted) => self.on_transacted(transacted)?,
             GroupInput::Read(batch) => {
                 let partition_number = batch.position.partition().number;
-                if let Some(owned) = self.owned.get_mut(&partition_number)
+                if let Some(owned) = self.owned_partitions.get_mut(&partition_number)
                     && owned.token == batch.token
                     && !self.revocation_deadlines.contains_key(&partition_number)
                 {
@@ -431,17 +431,17 @@ impl Group {
                 }
             }
             GroupInput::Finished => {
-                if let Some(position) = self.deliveries.finish() {
+                if let Some(position) = self.deliveries.finish_taken() {
                     self.mark_processed(position);
                 }
             }
             GroupInput::Commit(transaction) => {
-                let position = self.deliveries.position_after_taken().cloned();
+                let position = self.deliveries.in_progress_end_position().cloned();
                 self.requested_commit = Some(RequestedCommit { transaction, position });
             }
             GroupInput::Leave => {
                 self.is_leaving = true;
-                self.deliveries.clear_ready();
+                self.deliveries.clear_ready_records();
             }
         }
         Ok(())
@@ -567,7 +567,8 @@ impl Group {
                 self.rebalance = None;
                 let token = transacted.at;
                 for Acquisition { partition_number, committed_position } in acquisitions {
-                    self.owned.insert(partition_number, OwnedPartition { token, is_at_end: false });
+                    self.owned_partitions
+                        .insert(partition_number, OwnedPartition { token, is_at_end: false });
                     self.outputs.push_back(GroupOutput::Start {
                         number: partition_number,
                         token,
@@ -580,7 +581,7 @@ impl Group {
                 if are_conditions_met {
                     for position in &positions {
                         self.uncommitted_positions.remove(&position.partition().number);
-                        self.deliveries.drop_before(position);
+                        self.deliveries.drop_taken_before(position);
                     }
                     transacted.outcomes.truncate(application_operation_count);
                 } else {
@@ -604,7 +605,7 @@ impl Group {
         if self.rebalance.is_none() {
             let this_member = self.members.get_mut(&self.member_key).ok_or(ClientError::LeaseLost)?;
             // The watch may lag behind the transactions of this member.
-            this_member.member.partitions = self.owned.keys().copied().collect();
+            this_member.member.partitions = self.owned_partitions.keys().copied().collect();
             let joined_at = this_member.joined_at;
             let partitions_by_join_index: SortedMap<_, _> =
                 self.members.values().map(|known| (known.joined_at, &known.member.partitions)).collect();
@@ -620,8 +621,9 @@ impl Group {
                         .insert(partition_number, self.now + self.settings.hand_over_within);
                 }
             }
-            self.deliveries
-                .retain_ready(|partition_number| !self.revocation_deadlines.contains_key(&partition_number));
+            self.deliveries.retain_ready_records(|partition_number| {
+                !self.revocation_deadlines.contains_key(&partition_number)
+            });
             self.rebalance = Some(rebalance);
         }
         Ok(self.rebalance.as_ref().expect("the rebalance was computed above"))
@@ -739,9 +741,9 @@ impl Group {
     fn release(&mut self, partition_numbers: &[u32]) {
         let mut transaction = Transaction::new();
         for partition_number in partition_numbers {
-            self.owned.remove(partition_number);
+            self.owned_partitions.remove(partition_number);
             self.revocation_deadlines.remove(partition_number);
-            self.deliveries.forget_taken(*partition_number);
+            self.deliveries.forget_in_progress(*partition_number);
             if let Some(position) = self.uncommitted_positions.remove(partition_number) {
                 let put_operation = self.keys.store(&position);
                 transaction.then.push(put_operation);

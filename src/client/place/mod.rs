@@ -30,7 +30,7 @@
 
 use bytes::Bytes;
 
-use super::outcome::{ClientError, decode};
+use super::outcome::{ClientError, decode_kv_answer};
 use super::session::Numbers;
 use super::watch::WatchPosition;
 use crate::application::kv::{
@@ -81,7 +81,7 @@ impl Queue {
     /// Returns the kind and the name of the queue to which a key belongs.
     #[cfg(feature = "quic-base")]
     pub(crate) fn of_key(key: &[u8]) -> Option<(Queue, &str)> {
-        let (name_bytes, _prefix_length) = kv::system::queue_of(key)?;
+        let (name_bytes, _prefix_length) = kv::system::parse_queue_key(key)?;
         let name = str::from_utf8(name_bytes).ok()?;
         let kinds = [Queue::Lock, Queue::Election, Queue::Semaphore, Queue::Barrier, Queue::Service];
         let kind = kinds.into_iter().find(|kind| key.starts_with(kind.prefix(name).as_bytes()))?;
@@ -394,7 +394,7 @@ impl Place {
     /// be decoded.
     pub fn answered(&mut self, applied: LogIndex, answer: &[u8]) -> Result<bool, ClientError> {
         match &mut self.state {
-            State::Reading(scan) => match decode::<Page>(answer) {
+            State::Reading(scan) => match decode_kv_answer::<Page>(answer) {
                 Ok(page) => {
                     self.entries.extend(page.entries.into_iter().filter(|(_, entry)| is_queue_entry(entry)));
                     if let Some(next_key) = page.next {
@@ -404,7 +404,7 @@ impl Place {
                         return Ok(true);
                     }
                     self.entries.sort_by_key(|(_, entry)| entry.created);
-                    self.check_queue(page.at)?;
+                    self.proceed_or_wait(page.at)?;
                 }
                 // The store no longer has the state as of the scan's log index.
                 Err(ClientError::Refused(Refusal::Compacted(_))) => self.begin_reading_latest(),
@@ -419,7 +419,7 @@ impl Place {
             },
             State::ReadingMarker { known_until } => {
                 let known_until = *known_until;
-                self.on_marker_read(&decode(answer)?, known_until);
+                self.on_marker_read(&decode_kv_answer(answer)?, known_until);
             }
             State::Draining { unread_range, watch, waits_for_round } => {
                 if let Some(active_watch) = watch {
@@ -431,7 +431,7 @@ impl Place {
                     *watch = None;
                     return Ok(true);
                 }
-                let page = decode::<Page>(answer)?;
+                let page = decode_kv_answer::<Page>(answer)?;
                 let is_of_round = |entry: &Entry| {
                     self.last_token_of_round.is_some_and(|last_token| entry.created <= last_token)
                 };
@@ -459,7 +459,7 @@ impl Place {
 
     /// Proceeds if the marker shows that the barrier was open for this entry, and otherwise waits for changes.
     fn on_marker_read(&mut self, page: &Page, known_until: LogIndex) {
-        let marked_token = page.entries.first().and_then(|(_, entry)| parse_index(&entry.value));
+        let marked_token = page.entries.first().and_then(|(_, entry)| parse_marker_value(&entry.value));
         if let Some(marked_token) = marked_token
             && self.token.is_none_or(|own_token| own_token <= marked_token)
         {
@@ -486,7 +486,7 @@ impl Place {
             if remaining_changes.peek().is_some_and(|next_change| next_change.at == change.at) {
                 continue;
             }
-            self.check_queue(watch_page.until)?;
+            self.proceed_or_wait(watch_page.until)?;
             let is_rule_met = matches!(self.state, State::Proceeding | State::WritingMarker { .. });
             if is_rule_met {
                 break;
@@ -496,7 +496,7 @@ impl Place {
     }
 
     /// Checks the rule against the known queue. If it is not met, waits for the changes after the log index `known_until`.
-    fn check_queue(&mut self, known_until: LogIndex) -> Result<(), ClientError> {
+    fn proceed_or_wait(&mut self, known_until: LogIndex) -> Result<(), ClientError> {
         let position =
             self.entries.iter().position(|(key, _)| *key == self.key).ok_or(ClientError::LeaseLost)?;
         let is_barrier = matches!(self.rule, Rule::Participants(_));
@@ -539,7 +539,7 @@ pub(crate) fn is_queue_entry(entry: &Entry) -> bool {
 }
 
 /// Parses the value of a marker, which is a fencing token in decimal.
-fn parse_index(value: &[u8]) -> Option<LogIndex> {
+fn parse_marker_value(value: &[u8]) -> Option<LogIndex> {
     let index = str::from_utf8(value).ok()?.parse().ok()?;
     Some(LogIndex::new(index))
 }

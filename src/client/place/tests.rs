@@ -120,7 +120,7 @@ fn barrier_opens_for_a_participant_that_reads_the_queue_late() {
 /// Returns the keys beside the queues.
 fn notes(map: &Map) -> usize {
     let all = Query::Count(kv::Range::prefix(format!("{RECIPE_PREFIX}opened/"))).encode();
-    decode(&map.map.query(&all)).unwrap()
+    decode_kv_answer(&map.map.query(&all)).unwrap()
 }
 
 #[test]

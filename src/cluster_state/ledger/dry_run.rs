@@ -48,7 +48,7 @@ impl DryRun {
             }
             let active_version = version_of(self.rules.as_ref());
             let context = context_of_call(call, entry.at.index, feature_level, active_version, time);
-            match Effect::of(&context, call, version_before) {
+            match Effect::of_call(&context, call, version_before) {
                 Some(effect) => perform(&context, effect),
                 None => Bytes::new(),
             }

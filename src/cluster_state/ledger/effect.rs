@@ -21,7 +21,7 @@ pub(crate) enum Effect<'a> {
 
 impl<'a> Effect<'a> {
     /// Returns the effect of a call, if it has one. `version_before` is the version that was active before its entry.
-    pub(crate) fn of(context: &Context, call: Call<'a>, version_before: u16) -> Option<Effect<'a>> {
+    pub(crate) fn of_call(context: &Context, call: Call<'a>, version_before: u16) -> Option<Effect<'a>> {
         match call {
             Call::Execute { command, .. } => Some(Effect::Command(command)),
             Call::SessionEnded(session) => Some(Effect::SessionEnd(session)),

@@ -37,13 +37,13 @@ use crate::base::primitives::{to_u64, to_usize};
 use crate::cluster_state::directory::Directory;
 use crate::cluster_state::enrollment::Enrollment;
 use crate::cluster_state::lineage::{
-    Coexistence, ForcedRecovery, GenerationInfo, Lineage, RecoveryOptions, highest_id_of_lost_log,
+    Coexistence, ForcedRecovery, GenerationInfo, Lineage, RecoveryOptions, highest_node_id_of_lost_log,
 };
 use crate::cluster_state::session::{
-    Applied, Call, ClusterTime, ControlEntry, Owners, Sessions, commands_only,
+    Applied, Call, ClusterTime, ControlEntry, Owners, Sessions, callback_for_commands,
     time_of_directory_or_metadata_entry,
 };
-use crate::partition::metadata::{Command, Copies, Metadata, Refusal, Shared};
+use crate::partition::metadata::{Command, Copies, Metadata, Refusal, ShallowMetadata};
 use crate::raft::{Change, Entry, Position, Step};
 
 /// Size of the length field at the start of a snapshot, in bytes.
@@ -156,7 +156,7 @@ impl ClusterState {
     }
 
     /// Returns the active version of the state machine.
-    pub(crate) fn version(&self) -> u16 {
+    pub(crate) fn active_version(&self) -> u16 {
         version_of(self.rules.as_ref())
     }
 
@@ -173,7 +173,7 @@ impl ClusterState {
         entry: &[u8],
         execute: impl FnOnce(&[u8]) -> Bytes,
     ) -> Applied {
-        self.apply_with_callback(position, entry, commands_only(execute))
+        self.apply_with_callback(position, entry, callback_for_commands(execute))
     }
 
     /// Applies the log entry at `position` to both the cluster state and the state machine.
@@ -196,19 +196,19 @@ impl ClusterState {
         entry: &[u8],
         state_machine: &mut dyn StateMachine,
     ) -> Applied {
-        let version_before = self.version();
+        let version_before = self.active_version();
         self.apply_with_callback(position, entry, |context, call| {
-            let Some(effect) = Effect::of(&context, call, version_before) else { return Bytes::new() };
+            let Some(effect) = Effect::of_call(&context, call, version_before) else { return Bytes::new() };
             effect.perform(&context, state_machine).unwrap_or_else(|error| panic!("{error}"))
         })
     }
 
     /// Returns whether an entry certainly has no effect on the state machine: it has no command for it, and expires no session.
-    pub(crate) fn is_cluster_only(&self, entry: &Entry) -> bool {
+    pub(crate) fn bypasses_state_machine(&self, entry: &Entry) -> bool {
         let Some(entry_bytes) = entry.command() else { return true };
         let Some(entry_time) = time_of_directory_or_metadata_entry(entry_bytes) else { return false };
         let time_after_entry = entry_time.max(self.time());
-        self.next_expiry().is_none_or(|expires_at| expires_at > time_after_entry)
+        self.next_session_expiry().is_none_or(|expires_at| expires_at > time_after_entry)
     }
 
     /// Applies the entry at `position`, and passes each resulting call of the state machine to `on_call`.
@@ -289,7 +289,7 @@ impl ClusterState {
 
     /// Returns the time at which the next session expires, for which the leader must append an entry. `None` below feature level
     /// [`LEASES`], where the state machine does not learn of expiries.
-    pub(crate) fn next_expiry(&self) -> Option<ClusterTime> {
+    pub(crate) fn next_session_expiry(&self) -> Option<ClusterTime> {
         let expires_at = self.sessions.next_expiry()?;
         if self.metadata.feature_level() < LEASES {
             return None;
@@ -339,7 +339,7 @@ impl ClusterState {
         // A cluster that assigns node IDs must not reuse any that its lost log may have assigned.
         let highest_assigned_id = if has_used_join_tokens || had_assigned_ids_before_last_recovery {
             let highest_enrolled_id = self.enrollment.last;
-            [highest_id_of_lost_log(resume_index), highest_enrolled_id].into_iter().flatten().max()
+            [highest_node_id_of_lost_log(resume_index), highest_enrolled_id].into_iter().flatten().max()
         } else {
             None
         };
@@ -369,18 +369,18 @@ impl ClusterState {
     ///
     /// Acknowledged commands may have been lost, so all sessions end. Otherwise a client could rely on a lock that is
     /// missing from the log.
-    pub(crate) fn keep_only(
+    pub(crate) fn finish_forced_recovery(
         &mut self,
         resume_index: LogIndex,
         survivor: NodeId,
         address: &PeerName,
         state_machine: &mut dyn StateMachine,
     ) {
-        self.enrollment.clear();
+        self.enrollment.discard_tokens_and_admissions();
         self.directory.keep_only(survivor);
-        self.metadata.keep_only(resume_index, survivor, address);
+        self.metadata.keep_only_survivor(resume_index, survivor, address);
         let feature_level = self.metadata.feature_level();
-        let active_version = self.version();
+        let active_version = self.active_version();
         let on_session_end = &mut |time: ClusterTime, call: Call<'_>| {
             if let Call::SessionEnded(session) = call {
                 state_machine.session_ended(
@@ -400,13 +400,13 @@ impl ClusterState {
     }
 
     /// Advances the cluster time to at least `time`. [`Self::finish_forced_recovery`] must follow.
-    pub(crate) fn advance_to(&mut self, time: ClusterTime) {
+    pub(crate) fn advance_time_to(&mut self, time: ClusterTime) {
         self.sessions.advance_to(time);
     }
 
     /// Assigns all partitions to the restored node, which has copies of them. [`Self::finish_forced_recovery`] must follow.
     pub(crate) fn adopt_copies(&mut self, copies: &Copies) {
-        self.metadata.adopt_copies(copies);
+        self.metadata.adopt_restored_replicas(copies);
     }
 
     /// Encodes the cluster state, followed by the state of the state machine.
@@ -437,7 +437,7 @@ impl ClusterState {
         let sessions = self.sessions.clone();
         let directory = self.directory.clone();
         let rules = self.rules.clone();
-        let metadata = self.metadata.share();
+        let metadata = self.metadata.shallow_copy();
         let enrollment = self.enrollment.clone();
         let id = self.id;
         let policy = self.policy.clone();
@@ -468,16 +468,16 @@ impl ClusterState {
     pub fn restore(snapshot: &[u8]) -> Result<(ClusterState, &[u8]), RestoreError> {
         let SnapshotParts { rules, cluster_state_bytes, machine_state } = split_snapshot(snapshot)?;
         let ((session_table, directory, metadata), decoded_bytes) =
-            codec::decode_borrowed_prefix(cluster_state_bytes).map_err(undecodable)?;
+            codec::decode_state_prefix(cluster_state_bytes).map_err(to_restore_error)?;
         let mut rest = &cluster_state_bytes[decoded_bytes..];
         // The optional parts follow in the order that the module documentation gives.
         let enrollment = decode_optional(&mut rest, codec::decode_prefix)?;
-        let (id, policy, owners) = decode_optional(&mut rest, codec::decode_borrowed_prefix)?;
-        let (generation_info, owner_exceptions) = decode_optional(&mut rest, codec::decode_borrowed_prefix)?;
-        let coexistence = decode_optional(&mut rest, codec::decode_borrowed_prefix)?;
+        let (id, policy, owners) = decode_optional(&mut rest, codec::decode_state_prefix)?;
+        let (generation_info, owner_exceptions) = decode_optional(&mut rest, codec::decode_state_prefix)?;
+        let coexistence = decode_optional(&mut rest, codec::decode_state_prefix)?;
         let virtual_nodes =
-            if rest.is_empty() { None } else { Some(codec::decode_state(rest).map_err(undecodable)?) };
-        let mut sessions = Sessions::from_table(session_table);
+            if rest.is_empty() { None } else { Some(codec::decode_state(rest).map_err(to_restore_error)?) };
+        let mut sessions = Sessions::from_snapshot_parts(session_table);
         sessions.owners = Owners::restore(owners, owner_exceptions);
         let restored = ClusterState {
             sessions,
@@ -500,7 +500,7 @@ impl ClusterState {
     }
 
     /// Returns the name and version that were active when a snapshot was taken, without decoding the rest.
-    pub(crate) fn rules_in(snapshot: &[u8]) -> Result<Option<RulesInForce>, RestoreError> {
+    pub(crate) fn active_rules_in(snapshot: &[u8]) -> Result<Option<RulesInForce>, RestoreError> {
         split_snapshot(snapshot).map(|parts| parts.rules)
     }
 
@@ -529,7 +529,7 @@ fn split_snapshot(snapshot: &[u8]) -> Result<SnapshotParts<'_>, RestoreError> {
     if !has_rules {
         return Ok(SnapshotParts { rules: None, cluster_state_bytes: encoded, machine_state });
     }
-    let (rules, rules_length) = codec::decode_prefix(encoded).map_err(undecodable)?;
+    let (rules, rules_length) = codec::decode_prefix(encoded).map_err(to_restore_error)?;
     Ok(SnapshotParts { rules: Some(rules), cluster_state_bytes: &encoded[rules_length..], machine_state })
 }
 
@@ -541,17 +541,17 @@ fn decode_optional<'a, T: Default>(
     if rest.is_empty() {
         return Ok(T::default());
     }
-    let (part, decoded_bytes) = decode(rest).map_err(undecodable)?;
+    let (part, decoded_bytes) = decode(rest).map_err(to_restore_error)?;
     *rest = &rest[decoded_bytes..];
     Ok(part)
 }
 
-fn undecodable(error: codec::CodecError) -> RestoreError {
+fn to_restore_error(error: codec::CodecError) -> RestoreError {
     RestoreError(error.to_string())
 }
 
 /// Encodes a copy of the metadata, as [`ClusterState::metadata_snapshot`] does.
-pub(crate) fn encode_metadata(metadata: Shared) -> Bytes {
+pub(crate) fn encode_metadata(metadata: ShallowMetadata) -> Bytes {
     Bytes::from(codec::encode(&metadata.into_serializable()))
 }
 
@@ -580,7 +580,7 @@ fn encode_snapshot(
     if let Some(rules) = rules {
         codec::encode_into(rules, &mut bytes);
     }
-    codec::encode_into(&(sessions.table(), directory, metadata), &mut bytes);
+    codec::encode_into(&(sessions.snapshot_parts(), directory, metadata), &mut bytes);
     let (owners, owner_exceptions) = sessions.owners.snapshot_parts();
     // Parts are identified by their order, so a part must also be written if a later one is.
     let writes_coexistence = !coexistence.is_empty() || virtual_nodes.is_some();
@@ -708,8 +708,9 @@ mod tests {
         let mut at = Position { index: LogIndex::new(1), term: Term::new(2) };
         let command =
             crate::cluster_state::session::Proposal::Command("x".into()).seal(ClusterTime::default());
-        let raise =
-            |version| ControlEntry::InForce(RulesInForce::new("store", version)).seal(ClusterTime::default());
+        let raise = |version| {
+            ControlEntry::InForce(RulesInForce::new("store", version)).encode_at(ClusterTime::default())
+        };
         for entry in [&command, &raise(1), &command, &raise(2), &raise(2), &command, &raise(1)] {
             at.index = at.index.next();
             state.apply_to(at, entry, &mut machine);
@@ -719,7 +720,7 @@ mod tests {
             state = restored;
         }
         assert_eq!(machine.0, [1, 1, 200, 2]);
-        let rules = ClusterState::rules_in(&state.snapshot(b"state"));
+        let rules = ClusterState::active_rules_in(&state.snapshot(b"state"));
         assert_eq!(rules, Ok(Some(RulesInForce::new("store", 2))));
     }
 

@@ -97,7 +97,7 @@ impl Sessions {
     }
 
     /// Marks sessions as ended by an operator. They leave the table by expiry, so the state machine is notified at a later entry.
-    pub(super) fn terminate(&mut self, termination: &Termination) {
+    pub(super) fn mark_ended_by_operator(&mut self, termination: &Termination) {
         for id in &termination.sessions {
             let Some(session) = self.open.get_mut(id).map(Arc::make_mut) else { continue };
             self.owners.mark_ended_by_operator(*id);

@@ -25,9 +25,9 @@ impl CallerInfo {
 
     /// Returns the caller info of an entry, and the bytes that follow it. If the caller info is absent or cannot be
     /// decoded, returns `None` and the whole entry.
-    pub(crate) fn split(entry: &[u8]) -> (Option<CallerInfo>, &[u8]) {
+    pub(crate) fn split_entry(entry: &[u8]) -> (Option<CallerInfo>, &[u8]) {
         if let Some(rest) = entry.strip_prefix(&[CALLER_INFO_TAG])
-            && let Ok((caller_info, decoded_bytes)) = codec::decode_borrowed_prefix(rest)
+            && let Ok((caller_info, decoded_bytes)) = codec::decode_state_prefix(rest)
         {
             (Some(caller_info), &rest[decoded_bytes..])
         } else {
@@ -37,7 +37,7 @@ impl CallerInfo {
 
     pub(super) fn append_to(&self, buffer: &mut BytesMut) {
         buffer.put_u8(CALLER_INFO_TAG);
-        codec::write(self, buffer);
+        codec::encode_into_buffer(self, buffer);
     }
 
     /// Returns whether the caller may use a session of `owner`. A session that was opened before access control has no owner.

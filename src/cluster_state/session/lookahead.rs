@@ -33,7 +33,7 @@ pub(crate) struct Lookahead {
 impl Lookahead {
     /// Returns the index after which to continue reading. Restarts at the `applied` index if that has caught up, or if too many
     /// sessions are tracked.
-    pub(crate) fn resume(&mut self, applied: LogIndex) -> LogIndex {
+    pub(crate) fn resume_scan(&mut self, applied: LogIndex) -> LogIndex {
         if self.last_read_index <= applied || self.expiries.len() > LEASES_MAX {
             *self = Lookahead { last_read_index: applied, ..Lookahead::default() };
         }
@@ -41,7 +41,7 @@ impl Lookahead {
     }
 
     /// Reads the next entry. Returns whether it is a keep-alive that will certainly renew its session.
-    pub(crate) fn read(&mut self, sessions: &Sessions, index: LogIndex, entry: &[u8]) -> bool {
+    pub(crate) fn scan_entry(&mut self, sessions: &Sessions, index: LogIndex, entry: &[u8]) -> bool {
         self.last_read_index = index;
         self.latest_time = self.latest_time.max(sessions.time);
         if let Some(entry_time) = time_in(entry) {
@@ -86,9 +86,9 @@ mod tests {
         let [applied, last] = [5, 9].map(LogIndex::new);
         let expires_at = (1..).take(LEASES_MAX).map(|session| (LogIndex::new(session), None)).collect();
         let mut lookahead = Lookahead { last_read_index: last, expiries: expires_at, ..Lookahead::default() };
-        assert_eq!(lookahead.resume(applied), last);
+        assert_eq!(lookahead.resume_scan(applied), last);
         lookahead.expiries.insert(LogIndex::new(0), None);
-        assert_eq!(lookahead.resume(applied), applied);
+        assert_eq!(lookahead.resume_scan(applied), applied);
         assert!(lookahead.expiries.is_empty());
     }
 }

@@ -92,7 +92,7 @@ pub(crate) use self::record::{seal_time, time_of_directory_or_metadata_entry};
 pub use self::table::{
     ANSWER_BYTES_MAX, ANSWERS_MAX, Applied, ENDED_AT_ONCE, LEASES_MAX, Ordered, SESSIONS_MAX, Sessions,
 };
-pub(crate) use self::table::{Call, commands_only};
+pub(crate) use self::table::{Call, callback_for_commands};
 pub use self::termination::Release;
 #[doc(hidden)]
 pub use self::termination::Termination;
@@ -193,7 +193,7 @@ impl Proposal {
 #[must_use]
 #[doc(hidden)]
 pub fn is_timer(entry: &[u8]) -> bool {
-    ControlEntry::read(entry) == Some(ControlEntry::Timer)
+    ControlEntry::decode(entry) == Some(ControlEntry::Timer)
 }
 
 #[cfg(test)]

@@ -160,7 +160,7 @@ impl Owners {
     pub(super) fn mark_ended_by_operator(&mut self, session: LogIndex) {
         let was_ended = self.exceptions.ended_by_operator.insert(session, ()).is_some();
         if !was_ended {
-            self.decrement_count(session);
+            self.release_quota(session);
         }
     }
 
@@ -168,14 +168,14 @@ impl Owners {
     pub(super) fn remove(&mut self, session: LogIndex) {
         let was_ended = self.exceptions.ended_by_operator.remove(&session).is_some();
         if !was_ended {
-            self.decrement_count(session);
+            self.release_quota(session);
         }
         self.exceptions.claimant_by_session.remove(&session);
         self.owner_by_session.remove(&session);
     }
 
     /// Stops counting a session toward its owner's quota.
-    fn decrement_count(&mut self, session: LogIndex) {
+    fn release_quota(&mut self, session: LogIndex) {
         let Some(owner) = self.owner_by_session.get(&session) else { return };
         if let Some(count) = self.session_count_by_owner.get_mut(owner)
             && *count > 1

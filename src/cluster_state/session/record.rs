@@ -52,7 +52,7 @@ pub(super) enum Record<'a> {
 impl Record<'_> {
     /// Decodes an entry into its caller info, if it has any, and its record. `None` if the entry is malformed.
     pub(super) fn decode_entry(entry: &[u8]) -> Option<(Option<CallerInfo>, Record<'_>)> {
-        let (caller_info, encoded_record) = CallerInfo::split(entry);
+        let (caller_info, encoded_record) = CallerInfo::split_entry(entry);
         let record = codec::decode_borrowed(encoded_record).ok()?;
         Some((caller_info, record))
     }
@@ -119,7 +119,7 @@ pub fn command_in(entry: &[u8]) -> Option<(Option<Ticket>, &[u8])> {
 /// Returns the caller that has proposed a log entry, or `None` if the entry does not record one.
 #[must_use]
 pub fn caller_in(entry: &[u8]) -> Option<Principal> {
-    let (caller_info, _) = CallerInfo::split(entry);
+    let (caller_info, _) = CallerInfo::split_entry(entry);
     caller_info.map(|caller_info| caller_info.caller)
 }
 
@@ -127,7 +127,7 @@ pub fn caller_in(entry: &[u8]) -> Option<Principal> {
 /// unchanged. Returns `None` if the bytes are not an entry.
 #[must_use]
 pub fn reseal(entry: &[u8], rewrite: impl FnOnce(&[u8]) -> Bytes) -> Option<Bytes> {
-    let (_, encoded_record) = CallerInfo::split(entry);
+    let (_, encoded_record) = CallerInfo::split_entry(entry);
     let rewritten = match codec::decode_borrowed(encoded_record).ok()? {
         Record::Command(time, command) => codec::encode(&Record::Command(time, &rewrite(command))),
         Record::Once(time, ticket, command) => codec::encode(&Record::Once(time, ticket, &rewrite(command))),
@@ -147,19 +147,19 @@ impl Termination {
     /// Returns the termination with which an operator ends sessions in a log entry, or `None` for any other entry.
     #[must_use]
     pub fn in_entry(entry: &[u8]) -> Option<Termination> {
-        let ControlEntry::EndSessions(termination) = ControlEntry::read(entry)? else { return None };
+        let ControlEntry::EndSessions(termination) = ControlEntry::decode(entry)? else { return None };
         Some(termination)
     }
 }
 
 impl ControlEntry {
     /// Encodes the entry that a leader appends at `time`.
-    pub(crate) fn seal(self, time: ClusterTime) -> Bytes {
+    pub(crate) fn encode_at(self, time: ClusterTime) -> Bytes {
         codec::encode(&Record::Control(time, self)).into()
     }
 
     /// Decodes the bytes of a log entry, if it is a control entry.
-    pub(crate) fn read(entry: &[u8]) -> Option<ControlEntry> {
+    pub(crate) fn decode(entry: &[u8]) -> Option<ControlEntry> {
         // Checking the tag first avoids decoding commands, which most entries are.
         if entry.first() != Some(&CONTROL_TAG) {
             return None;
@@ -183,9 +183,9 @@ mod tests {
     #[test]
     fn control_entry_is_recognized_by_its_first_byte() {
         let control = ControlEntry::Mark { with_state: true };
-        let sealed = control.clone().seal(ClusterTime::default());
+        let sealed = control.clone().encode_at(ClusterTime::default());
         assert_eq!(sealed[0], CONTROL_TAG);
-        assert_eq!(ControlEntry::read(&sealed), Some(control));
-        assert_eq!(ControlEntry::read(&seal_time(ClusterTime::default())), None);
+        assert_eq!(ControlEntry::decode(&sealed), Some(control));
+        assert_eq!(ControlEntry::decode(&seal_time(ClusterTime::default())), None);
     }
 }

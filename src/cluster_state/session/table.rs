@@ -110,7 +110,9 @@ pub(crate) enum Call<'a> {
 /// Returns a callback for [`Sessions::apply_with_callback`] that passes the command to `execute`.
 ///
 /// It ignores all other calls, and its first argument, the context of a call.
-pub(crate) fn commands_only<T>(execute: impl FnOnce(&[u8]) -> Bytes) -> impl FnMut(T, Call<'_>) -> Bytes {
+pub(crate) fn callback_for_commands<T>(
+    execute: impl FnOnce(&[u8]) -> Bytes,
+) -> impl FnMut(T, Call<'_>) -> Bytes {
     // The `Option` lets an `FnMut` consume the `FnOnce`.
     let mut execute = Some(execute);
     move |_context, call| match call {
@@ -185,7 +187,7 @@ impl Sessions {
     }
 
     /// Returns whether the session that `ticket` names has a recorded owner, and the caller may not use that owner's sessions.
-    pub(crate) fn is_foreign(&self, caller_info: &CallerInfo, ticket: &Ticket) -> bool {
+    pub(crate) fn belongs_to_other_caller(&self, caller_info: &CallerInfo, ticket: &Ticket) -> bool {
         self.owners.owner_of(ticket.session).is_some_and(|owner| !caller_info.may_use_session_of(Some(owner)))
     }
 
@@ -208,7 +210,7 @@ impl Sessions {
             metadata::FEATURE_LEVEL_FIRST,
             at,
             entry,
-            commands_only(execute),
+            callback_for_commands(execute),
             apply_metadata,
         )
     }
@@ -253,7 +255,7 @@ impl Sessions {
             Record::Time(_) => Applied::without_command(at),
             Record::Control(_, control) => {
                 if let ControlEntry::EndSessions(termination) = &control {
-                    self.terminate(termination);
+                    self.mark_ended_by_operator(termination);
                 }
                 on_call(now, Call::Control(&control));
                 Applied::without_command(at)
@@ -426,12 +428,12 @@ impl Sessions {
     }
 
     /// Returns the cluster time and the open sessions, for a snapshot. The snapshot stores the owners separately.
-    pub(crate) fn table(&self) -> (ClusterTime, &SharedMap<LogIndex, Arc<Session>>) {
+    pub(crate) fn snapshot_parts(&self) -> (ClusterTime, &SharedMap<LogIndex, Arc<Session>>) {
         (self.time, &self.open)
     }
 
     /// Restores the table from the cluster time and the open sessions in a snapshot, without the owners.
-    pub(crate) fn from_table(parts: (ClusterTime, SharedMap<LogIndex, Arc<Session>>)) -> Sessions {
+    pub(crate) fn from_snapshot_parts(parts: (ClusterTime, SharedMap<LogIndex, Arc<Session>>)) -> Sessions {
         let (time, open) = parts;
         let by_expiry = open.iter().map(|(id, session)| ((session.expires_at, *id), ())).collect();
         Sessions { time, open, by_expiry, owners: Owners::default() }

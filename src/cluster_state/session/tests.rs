@@ -122,8 +122,8 @@ fn snapshot_contains_sessions_and_their_cached_responses() {
     let mut counter = Counter::default();
     let session = counter.open(0, 60);
     let first = counter.apply(1, &once(session, 1, 0));
-    let table = codec::encode(&counter.sessions.table());
-    let sessions = Sessions::from_table(codec::decode_state(&table).unwrap());
+    let table = codec::encode(&counter.sessions.snapshot_parts());
+    let sessions = Sessions::from_snapshot_parts(codec::decode_state(&table).unwrap());
     assert_eq!(sessions, counter.sessions);
     counter.sessions = sessions;
     let again = counter.apply(2, &once(session, 1, 0));
@@ -348,7 +348,7 @@ fn full(level: u16) -> Leases {
         };
         (LogIndex::new(id), Arc::new(session))
     });
-    let sessions = Sessions::from_table((ClusterTime(0), open.collect()));
+    let sessions = Sessions::from_snapshot_parts((ClusterTime(0), open.collect()));
     Leases { sessions, index: most, ..Leases::at_level(level) }
 }
 
@@ -414,7 +414,7 @@ impl Leases {
 
     fn terminate(&mut self, millis: u64, sessions: &[LogIndex], release: Release) {
         let termination = Termination { sessions: sessions.to_vec(), release };
-        self.apply_entry(&ControlEntry::EndSessions(termination).seal(ClusterTime(millis)));
+        self.apply_entry(&ControlEntry::EndSessions(termination).encode_at(ClusterTime(millis)));
     }
 }
 

@@ -131,7 +131,7 @@ impl AuditLog {
         // The peer has no name, so it shares the rate limit of all such peers.
         if let Some(suppressed_count) = self.admit_event(None, kind) {
             let unknown_sender = None;
-            write(unknown_sender, Some(address), request, result, suppressed_count);
+            write_event(unknown_sender, Some(address), request, result, suppressed_count);
         }
     }
 
@@ -141,7 +141,7 @@ impl AuditLog {
         if let Some(suppressed_count) = self.admit_event(Some(sender.principal), EventKind::DroppedMessage) {
             let reason = "it is removed, revoked, or not known to be a member";
             let unknown_address = None;
-            write(Some(&sender), unknown_address, "send a message", Err(reason), suppressed_count);
+            write_event(Some(&sender), unknown_address, "send a message", Err(reason), suppressed_count);
         }
     }
 }
@@ -150,7 +150,7 @@ impl AuditLog {
 ///
 /// `sender` is `None` for an unauthenticated peer. `suppressed_count` is the number of events that were left out before
 /// this one.
-pub(crate) fn write(
+pub(crate) fn write_event(
     sender: Option<&Sender>,
     address: Option<SocketAddr>,
     request: &str,
@@ -209,7 +209,7 @@ fn truncate_and_escape(bytes_max: usize, value: impl fmt::Display) -> String {
 /// A caller that sends requests, with the log in which they are audited.
 #[derive(Debug)]
 pub(crate) struct RequestSource {
-    pub(super) audit: Arc<AuditLog>,
+    pub(super) audit_log: Arc<AuditLog>,
     pub(super) sender: Sender,
     /// `None` for a caller in the node's own process.
     pub(super) address: Option<SocketAddr>,
@@ -271,7 +271,7 @@ impl AuditedRequest {
     }
 
     /// Logs the reply, if it is a refusal or the result of a privileged request.
-    pub(crate) fn end(mut self, reply: &Reply) {
+    pub(crate) fn log_reply(mut self, reply: &Reply) {
         // The replacement keeps `drop` from also logging an unknown result.
         let logged_results = core::mem::replace(&mut self.logged_results, LoggedResults::RefusalsOnly);
         if let Some(reason) = refusal_reason(reply) {
@@ -286,13 +286,13 @@ impl AuditedRequest {
 
     /// Writes an event for this request, unless the caller's rate limit suppresses it.
     fn write_if_admitted(&self, kind: EventKind, result: Result<&str, &str>) {
-        let RequestSource { audit, sender, address } = &*self.source;
+        let RequestSource { audit_log: audit, sender, address } = &*self.source;
         if let Some(suppressed_count) = audit.admit_event(Some(sender.principal), kind) {
             let mut description = self.description.to_string();
             if let Some(topic_names) = &self.topic_names {
                 topic_names.append_to(&mut description);
             }
-            write(Some(sender), *address, &description, result, suppressed_count);
+            write_event(Some(sender), *address, &description, result, suppressed_count);
         }
     }
 }
@@ -415,11 +415,11 @@ fn describe_decoded(request: RemoteRequest) -> Description {
             DEBUG_TEXT_BYTES_MAX,
             format_args!("change the members: {steps:?}"),
         )),
-        RemoteRequest::HandOver { to: Some(node) } => {
+        RemoteRequest::TransferLeadership { to: Some(node) } => {
             Description::privileged(format!("transfer the leadership to node {node}"))
         }
-        RemoteRequest::HandOver { to: None } => Description::privileged("transfer the leadership"),
-        RemoteRequest::WriteFlight => Description::privileged("write a flight recording"),
+        RemoteRequest::TransferLeadership { to: None } => Description::privileged("transfer the leadership"),
+        RemoteRequest::WriteFlightRecording => Description::privileged("write a flight recording"),
     }
 }
 
@@ -449,15 +449,17 @@ fn describe_node_request(request: NodeRequest) -> Description {
             Description::ordinary("status")
         }
         NodeRequest::VirtualNodes => Description::ordinary("read the size of the ring"),
-        NodeRequest::Moves => Description::ordinary("list the moves"),
-        NodeRequest::SetFactor(FactorChange { topic, replicas, .. }) => {
+        NodeRequest::ListMoves => Description::ordinary("list the moves"),
+        NodeRequest::SetReplicationFactor(FactorChange { topic, replicas, .. }) => {
             Description::privileged(format!("set the replication factor of topic {topic} to {replicas}"))
         }
         NodeRequest::Snapshot => Description::privileged("take a snapshot"),
-        NodeRequest::ScrubRate(rate) => {
+        NodeRequest::SetScrubRate(rate) => {
             Description::privileged(format!("limit the scrub to {rate} bytes per second"))
         }
-        NodeRequest::Priority(priority) => Description::privileged(format!("set the priority to {priority}")),
+        NodeRequest::SetPriority(priority) => {
+            Description::privileged(format!("set the priority to {priority}"))
+        }
         NodeRequest::Export(_, ExportRequest::Begin { .. }) => Description::privileged("export the state"),
         NodeRequest::Export(..) => Description::ordinary("continue an export"),
         NodeRequest::Policy => Description::privileged("read the access policy"),

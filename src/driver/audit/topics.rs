@@ -28,7 +28,9 @@ impl TopicNames {
         } else if let RemoteRequest::Exchange(_, exchange) = audited_request {
             // An exchange is a batch of requests to partitions, of which only the deletions of records are logged.
             exchange.deletions().map(|(partition, _offset)| partition.topic).collect()
-        } else if let RemoteRequest::Node(NodeRequest::SetFactor(replication_change)) = audited_request {
+        } else if let RemoteRequest::Node(NodeRequest::SetReplicationFactor(replication_change)) =
+            audited_request
+        {
             BTreeSet::from([replication_change.topic])
         } else {
             return None;

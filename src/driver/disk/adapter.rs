@@ -52,7 +52,7 @@ impl<D: Disk> Workers for DiskWorkers<D> {
                 let has_free_space = self.disk.regains_room();
                 if has_free_space {
                     // The node ignores the time in this input.
-                    let space_freed = compat::input::room_is_back(self.node_id, Instant::ORIGIN);
+                    let space_freed = compat::input::space_freed(self.node_id, Instant::ORIGIN);
                     self.ready_inputs.push_back(space_freed.into());
                 }
             }

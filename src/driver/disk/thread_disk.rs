@@ -64,11 +64,11 @@ struct Shared {
 
 impl Shared {
     /// Performs an operation other than a write. Its error is fatal, and is reported once, as a failed write.
-    fn perform_non_write<T>(
+    fn perform_reporting_failure<T>(
         &self,
         operation: impl FnOnce() -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
-        self.store_guard.perform(operation).inspect_err(|error| {
+        self.store_guard.run_unless_failed(operation).inspect_err(|error| {
             let was_reported = self.is_failure_reported.swap(true, Ordering::Relaxed);
             if !was_reported {
                 let placeholder_id = WriteId::default();
@@ -83,7 +83,7 @@ impl Shared {
         operation: impl FnOnce() -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
         // The `Ok` hides the operation's own result from the guard.
-        self.perform_non_write(|| Ok(operation())).flatten()
+        self.perform_reporting_failure(|| Ok(operation())).flatten()
     }
 }
 
@@ -109,7 +109,9 @@ impl ThreadDisk {
         let maintenance = {
             let shared = Arc::clone(&shared);
             // `tidy` does a step of compaction, and returns whether more work remains. After a fatal error, none does.
-            move |storage: &mut dyn Storage| shared.perform_non_write(|| storage.tidy()).unwrap_or(false)
+            move |storage: &mut dyn Storage| {
+                shared.perform_reporting_failure(|| storage.tidy()).unwrap_or(false)
+            }
         };
         let threads = Threads::start(storage, completion_sender, Box::new(maintenance))?;
         Ok(ThreadDisk { threads, shared, has_detached_saver, completion_receiver, free_space_check: None })
@@ -131,7 +133,7 @@ impl ThreadDisk {
     ) -> oneshot::Receiver<T> {
         let (result_sender, result_receiver) = oneshot::channel();
         self.run_on_storage_thread(OperationKind::Other, move |shared, storage| {
-            if let Ok(value) = shared.perform_non_write(|| operation(storage)) {
+            if let Ok(value) = shared.perform_reporting_failure(|| operation(storage)) {
                 let _ = result_sender.send(value);
             }
             None
@@ -141,7 +143,7 @@ impl ThreadDisk {
 
     fn submit_write(&self, kind: OperationKind, batch: WriteBatch) {
         self.run_on_storage_thread(kind, move |shared, storage| {
-            let result = shared.store_guard.perform(|| storage.write(&batch));
+            let result = shared.store_guard.run_unless_failed(|| storage.write(&batch));
             if result.is_err() {
                 shared.is_failure_reported.store(true, Ordering::Relaxed);
             }
@@ -158,9 +160,9 @@ impl ThreadDisk {
     }
 
     /// Queues the last operation, which closes the store.
-    fn submit_finish(&self) {
+    fn submit_close(&self) {
         self.run_on_storage_thread(OperationKind::Close, |shared, storage| {
-            shared.store_guard.finish(storage);
+            shared.store_guard.close_store(storage);
             None
         });
     }
@@ -168,7 +170,7 @@ impl ThreadDisk {
 
 impl Drop for ThreadDisk {
     fn drop(&mut self) {
-        self.submit_finish();
+        self.submit_close();
     }
 }
 
@@ -190,7 +192,9 @@ impl Disk for ThreadDisk {
     fn save(&mut self, snapshot: Snapshot) {
         if self.has_detached_saver {
             self.run_in_pool(move |shared| {
-                Completion::Saved(shared.perform_recoverable(|| shared.store_guard.save_detached(&snapshot)))
+                Completion::Saved(
+                    shared.perform_recoverable(|| shared.store_guard.save_with_detached_saver(&snapshot)),
+                )
             });
         } else {
             self.run_on_storage_thread(OperationKind::Other, move |shared, storage| {
@@ -257,7 +261,7 @@ impl Disk for ThreadDisk {
     }
 
     async fn close(&mut self) {
-        self.submit_finish();
+        self.submit_close();
         self.threads.close().await;
     }
 }

@@ -24,7 +24,7 @@ use crate::storage::Storage;
 /// Maximum duration of a write that is worth performing inline. A longer write dwarfs the two thread wake-ups that this saves.
 const FAST_WRITE_DURATION_MAX: Duration = Duration::from_millis(2);
 /// Number of consecutive writes above [`FAST_WRITE_DURATION_MAX`] after which a disk counts as slow.
-const SLOW_DISK_WRITE_COUNT: u32 = 2;
+const SLOW_WRITE_THRESHOLD: u32 = 2;
 
 /// The kind of an operation, which decides when and on which thread it runs.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -137,7 +137,7 @@ struct State<T> {
     /// `None` while a thread uses the store.
     store: Option<MaintainedStore>,
     /// Whether the [`StorageThread`] was dropped, so that no more operations arrive.
-    is_closed: bool,
+    is_handle_dropped: bool,
 }
 
 impl<T: Operation> StorageThread<T> {
@@ -151,7 +151,7 @@ impl<T: Operation> StorageThread<T> {
         let (exit_sender, exit_receiver) = oneshot::channel::<()>();
         let thread_shared = Arc::clone(&shared);
         std::thread::Builder::new().name("rivven storage".to_owned()).spawn(move || {
-            thread_shared.serve();
+            thread_shared.run_until_dropped();
             drop(exit_sender);
         })?;
         Ok((StorageThread { shared }, exit_receiver))
@@ -174,7 +174,7 @@ impl<T: Operation> StorageThread<T> {
 
 impl<T: Operation> Drop for StorageThread<T> {
     fn drop(&mut self) {
-        self.shared.state().is_closed = true;
+        self.shared.state().is_handle_dropped = true;
         self.shared.wakeup.notify_one();
     }
 }
@@ -188,15 +188,15 @@ impl<T: Operation> Shared<T> {
         let next_maintenance_at = Some(Instant::now() + MAINTENANCE_DELAY);
         let store =
             Some(MaintainedStore { storage, maintenance, next_maintenance_at, consecutive_slow_writes: 0 });
-        let state = Mutex::new(State { queue: Queue::new(), store, is_closed: false });
+        let state = Mutex::new(State { queue: Queue::new(), store, is_handle_dropped: false });
         Shared { state, wakeup: Condvar::new(), result_sender }
     }
 
     /// Performs operations, and maintenance while there are none, until the [`StorageThread`] is dropped.
-    fn serve(&self) {
+    fn run_until_dropped(&self) {
         let mut state = self.state();
         loop {
-            if state.is_closed
+            if state.is_handle_dropped
                 && state.queue.is_empty()
                 && let Some(store) = state.store.take()
             {
@@ -227,7 +227,7 @@ impl<T: Operation> Shared<T> {
     /// Performs a write in place of the storage thread, unless that thread has begun it or other operations are queued.
     ///
     /// Returns a callback that sends the result.
-    fn write_inline(self: Arc<Shared<T>>) -> runtime::DeliverResult {
+    fn write_inline(self: Arc<Shared<T>>) -> runtime::DeliveryCallback {
         let state = self.state();
         let is_only_operation = state.queue.len() == 1
             && state.queue.writes.front().is_some_and(|write| write.kind == OperationKind::WriteWhileIdle);
@@ -244,7 +244,8 @@ impl<T: Operation> Shared<T> {
         // maintenance due.
         let has_new_maintenance = had_no_maintenance
             && state.store.as_ref().is_some_and(|store| store.next_maintenance_at.is_some());
-        let must_wake_storage_thread = !state.queue.is_empty() || state.is_closed || has_new_maintenance;
+        let must_wake_storage_thread =
+            !state.queue.is_empty() || state.is_handle_dropped || has_new_maintenance;
         drop(state);
         if must_wake_storage_thread {
             self.wakeup.notify_one();
@@ -285,7 +286,7 @@ struct MaintainedStore {
 
 impl MaintainedStore {
     fn is_fast(&self) -> bool {
-        self.consecutive_slow_writes < SLOW_DISK_WRITE_COUNT
+        self.consecutive_slow_writes < SLOW_WRITE_THRESHOLD
     }
 
     /// Performs the `queued` operation, or a step of maintenance if it is `None`.

@@ -120,8 +120,8 @@ pub struct Ring {
     /// Limit on the steps and the released snapshots of both halves. It is enforced only in [`Ring::settled`], and excludes
     /// the images.
     capacity_bytes: usize,
-    payloads: Payloads,
-    key: Key,
+    payload_mode: Payloads,
+    hash_key: Key,
     digester: Digester,
     /// `None` until the newer half has filled up, and after the older one was dropped early.
     older: Option<Half>,
@@ -145,8 +145,8 @@ pub struct Ring {
 #[derive(Debug)]
 pub struct Tape {
     reason: Reason,
-    payloads: Payloads,
-    key: Key,
+    payload_mode: Payloads,
+    hash_key: Key,
     image: Box<Image>,
     /// Steps of the half that begins with `image`.
     steps: Blocks,
@@ -160,12 +160,12 @@ impl Ring {
     ///
     /// Payloads are hashed with `key`, which must be unpredictable.
     #[must_use]
-    pub fn new(capacity_bytes: usize, payloads: Payloads, key: Key) -> Ring {
+    pub fn new(capacity_bytes: usize, payload_mode: Payloads, hash_key: Key) -> Ring {
         Ring {
             capacity_bytes,
-            payloads,
-            key,
-            digester: Digester::new(Some(key)),
+            payload_mode,
+            hash_key,
+            digester: Digester::new(Some(hash_key)),
             older: None,
             newer: None,
             is_settled: true,
@@ -209,7 +209,7 @@ impl Ring {
                 self.snapshots_held_by_node.iter().any(|state| shares_memory(state, &snapshot.state));
             let has_received_chunk = core::mem::take(&mut self.has_received_chunk);
             let is_from_leader = !is_known_state || has_received_chunk;
-            if is_from_leader && self.payloads == Payloads::Hashed {
+            if is_from_leader && self.payload_mode == Payloads::Hashed {
                 self.is_unreplayable = true;
             }
         }
@@ -292,8 +292,8 @@ impl Ring {
         }
         Some(Tape {
             reason,
-            payloads: self.payloads,
-            key: self.key,
+            payload_mode: self.payload_mode,
+            hash_key: self.hash_key,
             image,
             steps,
             newer_steps,
@@ -382,7 +382,15 @@ impl Tape {
     /// Converts the recording into the chunks of a file.
     #[must_use]
     pub fn into_chunks(self) -> Chunks<Steps> {
-        let Tape { reason, payloads, key, image, steps, newer_steps, built_snapshots } = self;
+        let Tape {
+            reason,
+            payload_mode: payloads,
+            hash_key: key,
+            image,
+            steps,
+            newer_steps,
+            built_snapshots,
+        } = self;
         let blocks = steps.into_blocks().chain(newer_steps.unwrap_or_default().into_blocks());
         let steps =
             Steps { blocks, block: Vec::new(), offset: 0, built_snapshots: built_snapshots.into_iter() };

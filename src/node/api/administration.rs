@@ -28,7 +28,7 @@ impl Request {
     /// The default is 8 MiB per second, and 0 disables the scrub. Only operators and members may send the request.
     #[must_use]
     pub fn scrub_rate(bytes_per_second: u64) -> Request {
-        NodeRequest::ScrubRate(bytes_per_second).into()
+        NodeRequest::SetScrubRate(bytes_per_second).into()
     }
 
     /// Creates a request that sets the leadership priority of a node until it restarts.
@@ -39,7 +39,7 @@ impl Request {
     /// operators and members may send the request.
     #[must_use]
     pub fn priority(priority: u8) -> Request {
-        NodeRequest::Priority(priority).into()
+        NodeRequest::SetPriority(priority).into()
     }
 
     /// Creates a request that changes the replication factor of a topic, if its configuration still has this `version`.
@@ -48,7 +48,7 @@ impl Request {
     /// [`Reply::Ordered`] with the reason why the change was rejected. After a concurrent change, the entry has no effect.
     #[must_use]
     pub fn set_replication_factor(topic: TopicId, version: u32, replicas: u16) -> Request {
-        NodeRequest::SetFactor(FactorChange { topic, version, replicas }).into()
+        NodeRequest::SetReplicationFactor(FactorChange { topic, version, replicas }).into()
     }
 
     /// Creates a request for a new topic, and assigns its replicas to the nodes in the [metadata](Reply::metadata).

@@ -22,7 +22,7 @@ pub enum Rejection {
     #[error("too many requests are in progress on this node; retry in a moment")]
     Busy,
     /// The command exceeds [`Limits::command_bytes_max`](crate::node::Limits::command_bytes_max). Send a smaller one.
-    #[error("the command has {length} bytes, which is {}", describe_excess(*limit))]
+    #[error("the command has {length} bytes, which is {}", describe_exceeded_limit(*limit))]
     TooLarge {
         /// Length of the command in bytes.
         length: u64,
@@ -147,7 +147,7 @@ fn leader_hint(leader: &Option<NodeId>, address: &Option<PeerName>) -> String {
 ///
 /// A client does not know `command_bytes_max`, so it rejects only a command that does not fit into a request. The description
 /// then names the default of `command_bytes_max`, which is lower.
-fn describe_excess(limit: u64) -> String {
+fn describe_exceeded_limit(limit: u64) -> String {
     /// Equals `wire::REQUEST_BYTES_MAX`, which belongs to a higher layer.
     const REQUEST_BYTES_MAX: u64 = 4 * 1024 * 1024 + 64 * 1024;
     /// The bytes that a client reserves for the fields of a request besides the command.

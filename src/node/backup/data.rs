@@ -90,9 +90,9 @@ pub(in crate::node) struct Export {
     snapshot: Bytes,
     entries: Option<CommittedEntries>,
     /// A consistent view of the database, if the state machine has one.
-    database: Option<Archive>,
+    database_view: Option<Archive>,
     /// The rest of the current encoded part.
-    unsent_bytes: Bytes,
+    unsent_part: Bytes,
     /// Sequence number of the next fragment, from 0. `None` until [`pin`](Export::pin) is called.
     next_fragment_number: Option<u64>,
     /// The output of the previous read, in case the client retries it.
@@ -109,7 +109,7 @@ impl Export {
         *self = Export::default();
         if let Some(database) = database {
             match database.archive_after(snapshot_index) {
-                Ok(Some(archive)) => self.database = Some(archive),
+                Ok(Some(archive)) => self.database_view = Some(archive),
                 // The database is not at the node's position in the log.
                 Ok(None) => return ExportOutput::without_data(ExportResult::NotNow),
                 Err(error) => {
@@ -133,7 +133,7 @@ impl Export {
     pub(in crate::node) fn read(&mut self, fragment_number: u64, target_part_bytes: usize) -> ExportOutput {
         if self.next_fragment_number == Some(fragment_number) {
             let output = self.next_fragment(target_part_bytes).unwrap_or_else(|error| {
-                let is_revoked = self.database.as_ref().is_some_and(Archive::is_revoked);
+                let is_revoked = self.database_view.as_ref().is_some_and(Archive::is_revoked);
                 let result = if is_revoked { ExportResult::Revoked } else { ExportResult::Failed };
                 ExportOutput { result, data: error.message.into() }
             });
@@ -151,16 +151,16 @@ impl Export {
     }
 
     fn next_fragment(&mut self, target_part_bytes: usize) -> Result<ExportOutput, CallError> {
-        if self.unsent_bytes.is_empty() {
+        if self.unsent_part.is_empty() {
             let Some(part) = self.next_part(target_part_bytes)? else {
                 return Ok(ExportOutput::without_data(ExportResult::Complete));
             };
-            self.unsent_bytes = codec::encode(&part).into();
+            self.unsent_part = codec::encode(&part).into();
         }
         // Encoding adds some overhead to a part. The factor 2 keeps an ordinary part in a single fragment.
         let fragment_bytes_max = 2 * target_part_bytes;
-        let data = self.unsent_bytes.split_to(self.unsent_bytes.len().min(fragment_bytes_max));
-        let ends_part = self.unsent_bytes.is_empty();
+        let data = self.unsent_part.split_to(self.unsent_part.len().min(fragment_bytes_max));
+        let ends_part = self.unsent_part.is_empty();
         Ok(ExportOutput { result: ExportResult::Fragment { ends_part }, data })
     }
 
@@ -177,7 +177,7 @@ impl Export {
             return Ok(Some(StatePart::Entries(entries)));
         }
         self.entries = None;
-        let Some(database_view) = &mut self.database else { return Ok(None) };
+        let Some(database_view) = &mut self.database_view else { return Ok(None) };
         Ok(database_view.next_part(target_part_bytes)?.map(StatePart::Database))
     }
 }

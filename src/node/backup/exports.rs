@@ -197,7 +197,7 @@ fn pin_snapshot_and_entries(
         return None;
     }
     let entries = raft.committed_entries_after(snapshot.at.index)?;
-    let last_index = entries.last();
+    let last_index = entries.last_index();
     if last_index < session.required_index {
         return None;
     }
@@ -232,7 +232,7 @@ fn spawn_job(
     let export = Arc::clone(cx.jobs.exports.entry(export_id).or_default());
     let result_if_not_run =
         JobResult::Exported { export_id, result: ExportResult::NotNow, data: Bytes::new() };
-    cx.jobs.background.push_back(Work::on_copy(result_if_not_run, move || {
+    cx.jobs.waiting_background_jobs.push_back(Work::on_state_copy(result_if_not_run, move || {
         let ExportOutput { result, data } = work(&mut lock(&export));
         JobResult::Exported { export_id, result, data }
     }));

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::data::{ExportRequest, ExportResult};
 use crate::application::kv::KeyValue;
 use crate::application::state_machine::stored::{
-    Database, DatabaseReader, DatabaseResult, JournalChange, Maintenance, Stored, View,
+    Database, DatabaseReader, DatabaseResult, JournalChange, MaintenanceInput, Stored, View,
 };
 use crate::application::state_machine::{Context, QueryContext, Rules};
 use crate::base::id::RequestId;
@@ -68,7 +68,7 @@ impl View for Unreadable {
 }
 
 fn ask(node: &mut Node<KeyValue>, request: ExportRequest) {
-    node.core.state.exports.handle_request(&mut node.core.cx, RequestId::new(1), 7, request);
+    node.core.parts.exports.handle_request(&mut node.core.cx, RequestId::new(1), 7, request);
 }
 
 fn run_job(node: &mut Node<KeyValue>) -> ExportResult {
@@ -98,7 +98,7 @@ fn read_error_fails_the_export_and_is_reported_without_halting_the_node() {
     let stored = Stored::open(Unreadable::default()).unwrap();
     stored
         .handle()
-        .maintain(Maintenance { gap_check_last_index: Some(BIRTH.index), ..Maintenance::default() })
+        .maintain(MaintenanceInput { gap_check_last_index: Some(BIRTH.index), ..MaintenanceInput::default() })
         .unwrap();
     node.core.cx.jobs.database = Some(stored.handle().clone());
     ask(&mut node, BEGIN);

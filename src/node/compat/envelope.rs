@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::application::access::{self, Sender};
-use crate::application::state_machine::stored::{DatabaseReader, Report, Resources};
+use crate::application::state_machine::stored::{DatabaseReader, ResourceReport, StateReport};
 use crate::base::codec;
 use crate::base::id::{LogIndex, NodeId};
 use crate::cluster_state::enrollment::EnrollmentRequest;
@@ -67,7 +67,7 @@ pub(super) enum Tagged {
     NoAnswer,
     AwaitApplied(LogIndex),
     /// A round of database maintenance has ended, or could not run (`None`). The data is the next request of a state transfer.
-    DatabaseMaintained(Option<Report>),
+    DatabaseMaintained(Option<StateReport>),
     /// The data is a chunk of the database for this peer.
     ChunkRead(NodeId),
     /// The data is the error.
@@ -93,7 +93,7 @@ pub(super) enum Tagged {
     AuditedWithoutHash(StateSize),
     Lineage,
     /// Like `DatabaseMaintained`, after a round that has also measured the disk usage.
-    DatabaseMeasured(Report, Resources),
+    DatabaseMeasured(StateReport, ResourceReport),
     /// The data is the error.
     DatabaseUnreadable(DatabaseReader),
     EndSessions(Termination),
@@ -121,7 +121,7 @@ impl Tagged {
     pub(super) fn decode(bytes: &[u8]) -> Option<Tagged> {
         // The codec would accept a special kind byte as the start of a multi-byte variant number. An envelope must have only one
         // meaning, or the server could classify a request as one thing while the node serves it as another.
-        if kind(bytes)? >= SPECIAL_KIND_MIN {
+        if kind_byte(bytes)? >= SPECIAL_KIND_MIN {
             return None;
         }
         codec::decode_borrowed(&bytes[MAGIC.len()..]).ok()
@@ -135,7 +135,7 @@ impl Tagged {
     }
 
     pub(super) fn decode_with_data(bytes: &Bytes) -> Option<(Tagged, Bytes)> {
-        let (node_bytes, data) = split(bytes);
+        let (node_bytes, data) = split_user_data(bytes);
         let [WITH_DATA, _value_length, value @ ..] = node_bytes.strip_prefix(MAGIC)? else { return None };
         Some((codec::decode(value).ok()?, bytes.slice_ref(data)))
     }
@@ -146,7 +146,7 @@ pub(super) fn is_envelope(bytes: &[u8]) -> bool {
 }
 
 /// Returns the kind byte, or `None` if the bytes are no envelope.
-pub(super) fn kind(bytes: &[u8]) -> Option<u8> {
+pub(super) fn kind_byte(bytes: &[u8]) -> Option<u8> {
     bytes.strip_prefix(MAGIC)?.first().copied()
 }
 
@@ -169,11 +169,11 @@ pub(super) fn encode_verbatim(bytes: &[u8]) -> Bytes {
 }
 
 pub(super) fn decode_verbatim(bytes: &Bytes) -> Option<Bytes> {
-    if kind(bytes) == Some(VERBATIM) { Some(bytes.slice(HEADER_LENGTH..)) } else { None }
+    if kind_byte(bytes) == Some(VERBATIM) { Some(bytes.slice(HEADER_LENGTH..)) } else { None }
 }
 
 /// Splits a query or an answer into the node's own bytes and the user data after them.
-pub(super) fn split(bytes: &[u8]) -> (&[u8], &[u8]) {
+pub(super) fn split_user_data(bytes: &[u8]) -> (&[u8], &[u8]) {
     let user_data_start = match bytes.strip_prefix(MAGIC) {
         // Without an envelope, everything is user data.
         None => 0,

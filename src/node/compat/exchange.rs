@@ -24,7 +24,7 @@ use crate::partition::replicas::io::{PartitionRequest, PartitionRequestError};
 const HAS_DENIAL: LogIndex = LogIndex::new(1);
 const HAS_NO_DENIAL: LogIndex = LogIndex::new(0);
 
-fn encode(kind: u8, value: &impl Serialize) -> Bytes {
+fn encode_envelope(kind: u8, value: &impl Serialize) -> Bytes {
     let mut bytes = Vec::with_capacity(HEADER_LENGTH + codec::encoded_length(value));
     bytes.extend_from_slice(MAGIC);
     bytes.push(kind);
@@ -33,13 +33,13 @@ fn encode(kind: u8, value: &impl Serialize) -> Bytes {
 }
 
 /// Decodes the content of an envelope whose kind byte the caller has checked.
-fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+fn decode_envelope<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     codec::decode_borrowed(&bytes[HEADER_LENGTH..]).ok()
 }
 
 /// Returns the direction of the exchange in a query, without decoding it.
-pub(super) fn direction(query: &[u8]) -> Option<Direction> {
-    match envelope::kind(query)? {
+pub(super) fn exchange_direction(query: &[u8]) -> Option<Direction> {
+    match envelope::kind_byte(query)? {
         WRITE_EXCHANGE => Some(Direction::Write),
         READ_EXCHANGE => Some(Direction::Read),
         _ => None,
@@ -47,16 +47,18 @@ pub(super) fn direction(query: &[u8]) -> Option<Direction> {
 }
 
 pub(super) fn decode_request(query: &[u8]) -> Option<(Direction, Exchange)> {
-    let request_direction = direction(query)?;
-    let exchange = decode(query)?;
+    let request_direction = exchange_direction(query)?;
+    let exchange = decode_envelope(query)?;
     Some((request_direction, exchange))
 }
 
 /// Decodes and re-encodes an exchange or its reply, so that an active [redaction](crate::payload) replaces its records.
 pub(super) fn encode_redacted(bytes: &[u8]) -> Option<Bytes> {
-    match envelope::kind(bytes)? {
-        EXCHANGE_REPLY => Some(encode(EXCHANGE_REPLY, &decode::<Exchanged>(bytes)?)),
-        kind @ (READ_EXCHANGE | WRITE_EXCHANGE) => Some(encode(kind, &decode::<Exchange>(bytes)?)),
+    match envelope::kind_byte(bytes)? {
+        EXCHANGE_REPLY => Some(encode_envelope(EXCHANGE_REPLY, &decode_envelope::<Exchanged>(bytes)?)),
+        kind @ (READ_EXCHANGE | WRITE_EXCHANGE) => {
+            Some(encode_envelope(kind, &decode_envelope::<Exchange>(bytes)?))
+        }
         _ => None,
     }
 }
@@ -67,7 +69,7 @@ impl Request {
             Direction::Write => WRITE_EXCHANGE,
             Direction::Read => READ_EXCHANGE,
         };
-        Request::QueryStale { query: encode(kind, exchange) }
+        Request::QueryStale { query: encode_envelope(kind, exchange) }
     }
 
     /// Creates an exchange with a single question. `session` is the random ID that all exchanges of one client share.
@@ -112,7 +114,7 @@ impl Request {
             return Some(if is_write { Direction::Write } else { Direction::Read });
         }
         let Request::QueryStale { query } = self else { return None };
-        direction(query)
+        exchange_direction(query)
     }
 }
 
@@ -123,7 +125,7 @@ impl Reply {
             .iter()
             .any(|(_tag, answer)| matches!(answer, Err(PartitionRequestError::Denied(_))));
         let applied = if has_denial { HAS_DENIAL } else { HAS_NO_DENIAL };
-        Reply::Answer { applied, answer: encode(EXCHANGE_REPLY, exchange_reply) }
+        Reply::Answer { applied, answer: encode_envelope(EXCHANGE_REPLY, exchange_reply) }
     }
 
     /// Returns the reason for the first denial in the reply to an exchange, if there is one.
@@ -149,7 +151,7 @@ impl Reply {
 
     /// Returns whether this is the reply to an exchange.
     pub(crate) fn is_exchange_reply(&self) -> bool {
-        matches!(self, Reply::Answer { answer, .. } if envelope::kind(answer) == Some(EXCHANGE_REPLY))
+        matches!(self, Reply::Answer { answer, .. } if envelope::kind_byte(answer) == Some(EXCHANGE_REPLY))
     }
 
     /// Decodes the reply to an exchange.
@@ -157,6 +159,6 @@ impl Reply {
     #[must_use]
     pub fn exchanged(&self) -> Option<Exchanged> {
         let Reply::Answer { answer, .. } = self else { return None };
-        if self.is_exchange_reply() { decode(answer) } else { None }
+        if self.is_exchange_reply() { decode_envelope(answer) } else { None }
     }
 }

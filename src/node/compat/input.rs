@@ -15,9 +15,9 @@ use crate::partition::upkeep::UpkeepResult;
 
 // An input of the driver travels like the result of a job: as a request whose ID contains a job number. The highest
 // job numbers are reserved for these inputs. `JobId::new` truncates them to 62 bits.
-const UPKEEP_JOB: u64 = u64::MAX;
-const SENDER_JOB: u64 = u64::MAX - 1;
-const PEER_LINEAGE_JOB: u64 = u64::MAX - 2;
+const UPKEEP_JOB_NUMBER: u64 = u64::MAX;
+const SENDER_JOB_NUMBER: u64 = u64::MAX - 1;
+const PEER_LINEAGE_JOB_NUMBER: u64 = u64::MAX - 2;
 
 /// Decodes an input of `this_node`.
 #[inline]
@@ -68,7 +68,7 @@ fn decode_internal_request(
     if let Some(result) = job::decode(job_id, request) {
         return Some(Incoming::JobDone(result));
     }
-    let local_input = match decode_tagged(request)? {
+    let local_input = match decode_envelope_of(request)? {
         Tagged::SpaceFreed => LocalInput::Store(StoreResult::SpaceFreed),
         Tagged::Upkeep(result) => LocalInput::Store(StoreResult::Upkeep(result)),
         Tagged::PeerLineage(lineage) => LocalInput::PeerLineage(lineage),
@@ -77,20 +77,20 @@ fn decode_internal_request(
     Some(Incoming::Local(local_input))
 }
 
-fn decode_tagged(request: &Request) -> Option<Tagged> {
+fn decode_envelope_of(request: &Request) -> Option<Tagged> {
     let Request::QueryStale { query } = request else { return None };
     Tagged::decode(query)
 }
 
 fn decode_sender(job_id: JobId, request: &Request) -> Option<Sender> {
-    if job_id != JobId::new(SENDER_JOB) {
+    if job_id != JobId::new(SENDER_JOB_NUMBER) {
         return None;
     }
-    let Tagged::Sender(sender) = decode_tagged(request)? else { return None };
+    let Tagged::Sender(sender) = decode_envelope_of(request)? else { return None };
     Some(sender)
 }
 
-fn encode(job_id: JobId, from: Caller, tagged: &Tagged) -> Input {
+fn encode_as_request(job_id: JobId, from: Caller, tagged: &Tagged) -> Input {
     Input::Request {
         id: ids::encode_job(job_id),
         from,
@@ -99,9 +99,9 @@ fn encode(job_id: JobId, from: Caller, tagged: &Tagged) -> Input {
 }
 
 /// Creates the input that tells `node` that its full disk has free space again: [`StoreResult::SpaceFreed`].
-pub(crate) fn room_is_back(node: NodeId, now: Instant) -> Input {
+pub(crate) fn space_freed(node: NodeId, now: Instant) -> Input {
     // Decoding ignores this job ID, so the current time serves as one.
-    encode(JobId::started_at(now), Caller::Node(node), &Tagged::SpaceFreed)
+    encode_as_request(JobId::started_at(now), Caller::Node(node), &Tagged::SpaceFreed)
 }
 
 impl Input {
@@ -110,7 +110,7 @@ impl Input {
     /// [`Node::poll_upkeep`](crate::node::Node::poll_upkeep) returns these tasks.
     #[must_use]
     pub fn upkeep_done(node: NodeId, result: UpkeepResult) -> Input {
-        encode(JobId::new(UPKEEP_JOB), Caller::Node(node), &Tagged::Upkeep(result))
+        encode_as_request(JobId::new(UPKEEP_JOB_NUMBER), Caller::Node(node), &Tagged::Upkeep(result))
     }
 
     /// Creates the input that tells a node the authenticated name and certificate of the caller of the following requests.
@@ -119,7 +119,7 @@ impl Input {
     /// no reply. Without it, a caller has only its role. `Handle::submit_as` passes it for you.
     #[must_use]
     pub fn sender(sender: Sender) -> Input {
-        encode(JobId::new(SENDER_JOB), sender.principal.role(), &Tagged::Sender(sender))
+        encode_as_request(JobId::new(SENDER_JOB_NUMBER), sender.principal.role(), &Tagged::Sender(sender))
     }
 
     /// Creates the input that tells `node` the lineage of the senders of the following messages, until the next such input.
@@ -129,7 +129,11 @@ impl Input {
     /// [`OpaqueMessage`](crate::node::OpaqueMessage) contains the lineage already.
     #[must_use]
     pub fn peer_lineage(node: NodeId, lineage: Option<Lineage>) -> Input {
-        encode(JobId::new(PEER_LINEAGE_JOB), Caller::Node(node), &Tagged::PeerLineage(lineage))
+        encode_as_request(
+            JobId::new(PEER_LINEAGE_JOB_NUMBER),
+            Caller::Node(node),
+            &Tagged::PeerLineage(lineage),
+        )
     }
 
     /// Returns the sender if this input was created by [`Input::sender`].

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::envelope::{self, StateSize, Tagged};
 use super::ids;
-use crate::application::state_machine::stored::{Resources, Round};
+use crate::application::state_machine::stored::{MaintenanceResult, ResourceReport};
 use crate::base::id::NodeId;
 use crate::cluster_state::session::Proposal;
 use crate::node::protocol::job::{FrozenOutcome, JobId, JobResult, StateDigest};
@@ -48,8 +48,8 @@ pub(in crate::node) fn encode(result: JobResult, node: NodeId) -> Input {
             (placeholder_id, with_data(Tagged::DatabaseMaintained(None), no_transfer_request))
         }
         JobResult::DatabaseMaintained(Some(round)) => {
-            let Round { report, resources, request: transfer_request } = *round;
-            let has_measured_resources = resources != Resources::default();
+            let MaintenanceResult { report, resources, request: transfer_request } = *round;
+            let has_measured_resources = resources != ResourceReport::default();
             let tagged = if has_measured_resources {
                 Tagged::DatabaseMeasured(report, resources)
             } else {
@@ -106,11 +106,15 @@ fn decode_envelope(job_id: JobId, bytes: &Bytes) -> Option<JobResult> {
             }
             Tagged::DatabaseMaintained(None) => JobResult::DatabaseMaintained(None),
             Tagged::DatabaseMaintained(Some(report)) => {
-                let round = Round { report, resources: Resources::default(), request: data };
+                let round = MaintenanceResult { report, resources: ResourceReport::default(), request: data };
                 JobResult::DatabaseMaintained(Some(Box::new(round)))
             }
             Tagged::DatabaseMeasured(report, resources) => {
-                JobResult::DatabaseMaintained(Some(Box::new(Round { report, resources, request: data })))
+                JobResult::DatabaseMaintained(Some(Box::new(MaintenanceResult {
+                    report,
+                    resources,
+                    request: data,
+                })))
             }
             Tagged::DatabaseUnreadable(reader) => {
                 JobResult::DatabaseUnreadable { reader, reason: decode_text(&data) }

@@ -11,7 +11,7 @@ use super::exchange;
 use crate::application::access::Change;
 use crate::node::Request;
 #[cfg(feature = "driver-core")]
-use crate::node::protocol::request::Purpose;
+use crate::node::protocol::request::RequestClass;
 use crate::node::protocol::request::{Direction, NodeRequest, RemoteRequest};
 
 impl From<Request> for RemoteRequest {
@@ -26,7 +26,7 @@ impl From<Request> for RemoteRequest {
             Request::Members => RemoteRequest::Members,
             Request::AddMember { node, address, votes } => RemoteRequest::AddMember { node, address, votes },
             Request::ChangeMembers(steps) => RemoteRequest::ChangeMembers(steps),
-            Request::HandOver { to } => RemoteRequest::HandOver { to },
+            Request::HandOver { to } => RemoteRequest::TransferLeadership { to },
             Request::Metadata => RemoteRequest::Metadata,
             Request::FollowMetadata { after } => RemoteRequest::FollowMetadata { after },
             Request::Ask { partition, epoch, ask: partition_request } => {
@@ -34,7 +34,7 @@ impl From<Request> for RemoteRequest {
             }
             Request::Explain { node } => RemoteRequest::Explain { node },
             // Both names mean: write the flight recording to a file.
-            Request::Record => RemoteRequest::WriteFlight,
+            Request::Record => RemoteRequest::WriteFlightRecording,
         }
     }
 }
@@ -62,15 +62,15 @@ fn decode_envelope(query: &[u8]) -> RemoteRequest {
         Tagged::Enroll(request) => NodeRequest::Enroll(request),
         Tagged::AwaitApplied(index) => NodeRequest::AwaitApplied(index),
         Tagged::Export(export_id, request) => NodeRequest::Export(export_id, request),
-        Tagged::ScrubRate(rate) => NodeRequest::ScrubRate(rate),
-        Tagged::Priority(priority) => NodeRequest::Priority(priority),
+        Tagged::ScrubRate(rate) => NodeRequest::SetScrubRate(rate),
+        Tagged::Priority(priority) => NodeRequest::SetPriority(priority),
         Tagged::Policy => NodeRequest::Policy,
         Tagged::ChangePolicy(change) => NodeRequest::ChangePolicy(change),
         Tagged::EndSessions(termination) => NodeRequest::EndSessions(termination),
         Tagged::Access(query) => NodeRequest::Access(query),
         Tagged::VirtualNodes => NodeRequest::VirtualNodes,
-        Tagged::Moves => NodeRequest::Moves,
-        Tagged::SetFactor(change) => NodeRequest::SetFactor(change),
+        Tagged::Moves => NodeRequest::ListMoves,
+        Tagged::SetFactor(change) => NodeRequest::SetReplicationFactor(change),
         // Only the node's own driver and jobs may send these.
         Tagged::SpaceFreed
         | Tagged::RepairsFound(_)
@@ -101,15 +101,15 @@ impl NodeRequest {
             NodeRequest::Enroll(request) => Tagged::Enroll(request),
             NodeRequest::AwaitApplied(index) => Tagged::AwaitApplied(index),
             NodeRequest::Export(export_id, request) => Tagged::Export(export_id, request),
-            NodeRequest::ScrubRate(rate) => Tagged::ScrubRate(rate),
-            NodeRequest::Priority(priority) => Tagged::Priority(priority),
+            NodeRequest::SetScrubRate(rate) => Tagged::ScrubRate(rate),
+            NodeRequest::SetPriority(priority) => Tagged::Priority(priority),
             NodeRequest::Policy => Tagged::Policy,
             NodeRequest::ChangePolicy(change) => Tagged::ChangePolicy(change),
             NodeRequest::EndSessions(termination) => Tagged::EndSessions(termination),
             NodeRequest::Access(query) => Tagged::Access(query),
             NodeRequest::VirtualNodes => Tagged::VirtualNodes,
-            NodeRequest::Moves => Tagged::Moves,
-            NodeRequest::SetFactor(change) => Tagged::SetFactor(change),
+            NodeRequest::ListMoves => Tagged::Moves,
+            NodeRequest::SetReplicationFactor(change) => Tagged::SetFactor(change),
         };
         envelope::encode(&tagged)
     }
@@ -129,19 +129,19 @@ impl Request {
 
     /// Classifies the request for the driver's metrics, without decoding any user data.
     #[cfg(feature = "driver-core")]
-    pub(crate) fn purpose(&self) -> Purpose {
+    pub(crate) fn purpose(&self) -> RequestClass {
         match self {
-            Request::Propose(_) => Purpose::Command,
-            Request::Query { .. } => Purpose::Read,
+            Request::Propose(_) => RequestClass::Command,
+            Request::Query { .. } => RequestClass::Read,
             // `is_of_records` holds for an exchange. Any other envelope contains a request to the node itself.
             Request::QueryStale { query } if envelope::is_envelope(query) && !self.is_of_records() => {
                 if matches!(Tagged::decode(query), Some(Tagged::Health)) {
-                    Purpose::Health
+                    RequestClass::Health
                 } else {
-                    Purpose::Management
+                    RequestClass::Management
                 }
             }
-            Request::QueryStale { .. } | Request::Ask { .. } => Purpose::OtherData,
+            Request::QueryStale { .. } | Request::Ask { .. } => RequestClass::OtherData,
             Request::Status
             | Request::Entries { .. }
             | Request::Members
@@ -151,7 +151,7 @@ impl Request {
             | Request::Metadata
             | Request::FollowMetadata { .. }
             | Request::Explain { .. }
-            | Request::Record => Purpose::Management,
+            | Request::Record => RequestClass::Management,
         }
     }
 

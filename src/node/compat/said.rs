@@ -127,21 +127,21 @@ impl ResultCapture {
 #[derive(Debug, Default)]
 pub(crate) struct Playback {
     values: RefCell<VecDeque<Said>>,
-    missed_calls: Cell<u64>,
+    missed_call_count: Cell<u64>,
 }
 
 impl Playback {
     pub(crate) fn new(values: VecDeque<Said>) -> Playback {
-        Playback { values: RefCell::new(values), missed_calls: Cell::new(0) }
+        Playback { values: RefCell::new(values), missed_call_count: Cell::new(0) }
     }
 
     /// Returns the number of calls for which the recording had no value.
-    pub(crate) fn missed(&self) -> u64 {
-        self.missed_calls.get()
+    pub(crate) fn missed_call_count(&self) -> u64 {
+        self.missed_call_count.get()
     }
 
     /// Returns the answer to a command or a query, or repeats its panic.
-    pub(crate) fn answer(&self) -> Bytes {
+    pub(crate) fn take_answer(&self) -> Bytes {
         if let Some(Said::Restored(Err(message))) =
             self.take_if(|value| matches!(value, Said::Restored(Err(_))))
         {
@@ -163,21 +163,21 @@ impl Playback {
         self.take_if(|value| matches!(value, Said::State(_))).is_some()
     }
 
-    pub(crate) fn deadline(&self) -> Option<Duration> {
-        envelope::decode(&self.answer()).unwrap_or_default()
+    pub(crate) fn take_deadline(&self) -> Option<Duration> {
+        envelope::decode(&self.take_answer()).unwrap_or_default()
     }
 
     /// Returns whether a command makes the state larger. An empty answer stands for `false`.
-    pub(crate) fn grows(&self) -> bool {
-        !self.answer().is_empty()
+    pub(crate) fn take_grows(&self) -> bool {
+        !self.take_answer().is_empty()
     }
 
     /// Returns the hashes of a divergence check. The next value is a restore result, which says whether the state was decodable.
-    pub(crate) fn hashes(&self) -> Hashes {
-        envelope::decode(&self.answer()).unwrap_or_default()
+    pub(crate) fn take_hashes(&self) -> Hashes {
+        envelope::decode(&self.take_answer()).unwrap_or_default()
     }
 
-    pub(crate) fn initial_state(&self) -> Bytes {
+    pub(crate) fn take_initial_state(&self) -> Bytes {
         match self.take_or_count_miss(|value| matches!(value, Said::State(_))) {
             Some(Said::State(state)) => state,
             Some(_) | None => Bytes::new(),
@@ -185,7 +185,7 @@ impl Playback {
     }
 
     /// Returns the result of a restore, or repeats its panic.
-    pub(crate) fn restored(&self) -> Result<(), RestoreError> {
+    pub(crate) fn take_restore_result(&self) -> Result<(), RestoreError> {
         if let Some(Said::State(message)) = self.take_if(|value| matches!(value, Said::State(_))) {
             std::panic::resume_unwind(Box::new(String::from_utf8_lossy(&message).into_owned()));
         }
@@ -208,7 +208,7 @@ impl Playback {
     fn take_or_count_miss(&self, is_expected: impl FnOnce(&Said) -> bool) -> Option<Said> {
         let value = self.take_if(is_expected);
         if value.is_none() {
-            self.missed_calls.update(|count| count + 1);
+            self.missed_call_count.update(|count| count + 1);
         }
         value
     }
@@ -216,7 +216,7 @@ impl Playback {
 
 impl Replay for Playback {
     fn change(&self) -> Bytes {
-        self.answer()
+        self.take_answer()
     }
 
     fn verdict(&self) -> Result<(), Denial> {
@@ -224,6 +224,6 @@ impl Replay for Playback {
     }
 
     fn released(&self) -> Vec<u64> {
-        envelope::decode::<Option<Vec<u64>>>(&self.answer()).flatten().unwrap_or_default()
+        envelope::decode::<Option<Vec<u64>>>(&self.take_answer()).flatten().unwrap_or_default()
     }
 }

@@ -15,7 +15,7 @@ use super::lineage::MessageWithLineage;
 use super::said::{Playback, ResultCapture};
 use super::{ids, input, job, message, redaction, rejection, reply};
 use crate::application::access::{self, Policy, PolicyError, Principal, Sender};
-use crate::application::state_machine::stored::{Report, Round};
+use crate::application::state_machine::stored::{MaintenanceResult, StateReport};
 use crate::application::state_machine::{Hashes, Rules, catch_panic};
 use crate::base::codec;
 use crate::base::id::{
@@ -104,7 +104,7 @@ fn requests_keep_their_bytes() {
         ("enroll", NodeRequest::Enroll(EnrollmentRequest::Tokens)),
         ("await-applied", NodeRequest::AwaitApplied(INDEX)),
         ("export", NodeRequest::Export(9, ExportRequest::Read(4))),
-        ("scrub-rate", NodeRequest::ScrubRate(1000)),
+        ("scrub-rate", NodeRequest::SetScrubRate(1000)),
         ("policy", NodeRequest::Policy),
         ("change-policy", NodeRequest::ChangePolicy(access::Change::Unrestrict(sender().principal))),
     ] {
@@ -302,7 +302,7 @@ fn note_of_a_later_release_is_unknown_and_a_known_one_survives_redaction() {
     };
     let Reply::Entries(entries) = &*reply else { panic!("{reply:?}") };
     let extension = entries[0].command().unwrap().clone();
-    assert_eq!(redaction::entry(&extension), Some(extension.clone()));
+    assert_eq!(redaction::redact_extension_entry(&extension), Some(extension.clone()));
     let carrying = |bytes: Bytes| {
         let entries = vec![crate::raft::Entry::of_command(Position::default(), bytes)];
         message::decode(id(2), Message::Forwarded { call, reply: Box::new(Reply::Entries(entries)) })
@@ -317,7 +317,7 @@ fn note_of_a_later_release_is_unknown_and_a_known_one_survives_redaction() {
 fn job_results() -> Vec<(&'static str, JobResult)> {
     let job = JobId::new(5);
     let frozen = |outcome| JobResult::FrozenQuery { job, outcome };
-    let report = Report { head: INDEX, ..Report::default() };
+    let report = StateReport { head: INDEX, ..StateReport::default() };
     vec![
         ("executed", JobResult::Executed { count: 3 }),
         ("frozen-answer", frozen(FrozenOutcome::Answer("answer".into()))),
@@ -327,10 +327,10 @@ fn job_results() -> Vec<(&'static str, JobResult)> {
         ("audited", JobResult::Audited(Some(StateDigest { hash: Some(11), length: 12, row_bytes: 13 }))),
         (
             "database-checked",
-            JobResult::DatabaseMaintained(Some(Box::new(Round {
+            JobResult::DatabaseMaintained(Some(Box::new(MaintenanceResult {
                 report,
                 request: "request".into(),
-                ..Round::default()
+                ..MaintenanceResult::default()
             }))),
         ),
         ("piece-read", JobResult::ChunkRead { to: id(2), chunk: "piece".into() }),
@@ -360,7 +360,7 @@ fn inputs_of_the_driver_keep_their_bytes() {
         };
         decoded
     };
-    let room = check("room-is-back", input::room_is_back(id(1), Instant::ORIGIN));
+    let room = check("room-is-back", input::space_freed(id(1), Instant::ORIGIN));
     assert_matches!(room, LocalInput::Store(StoreResult::SpaceFreed));
     let upkeep = check("upkeep", Input::upkeep_done(id(1), UpkeepResult::Repaired(2)));
     assert_matches!(upkeep, LocalInput::Store(StoreResult::Upkeep(UpkeepResult::Repaired(2))));
@@ -382,7 +382,7 @@ fn ids_keep_their_bits() {
 #[test]
 fn no_caller_can_send_the_result_of_a_job_or_an_input_of_the_driver() {
     let own = job_results().into_iter().map(|(_, result)| job::encode(result, id(1)));
-    let room = input::room_is_back(id(1), Instant::ORIGIN);
+    let room = input::space_freed(id(1), Instant::ORIGIN);
     for own in own.chain([room, Input::upkeep_done(id(1), UpkeepResult::Declined)]) {
         let Input::Request { id: reserved, request, .. } = own else { panic!("{own:?}") };
         for (number, from) in [
@@ -447,13 +447,13 @@ fn playback_repeats_the_panic_of_a_restore() {
     capture.start();
     capture.record_restore_panic("broken");
     let playback = Playback::new(capture.take().into());
-    let panic = catch_panic(|| playback.restored()).unwrap_err();
-    assert_eq!((panic.message.as_str(), playback.missed()), ("broken", 0));
+    let panic = catch_panic(|| playback.take_restore_result()).unwrap_err();
+    assert_eq!((panic.message.as_str(), playback.missed_call_count()), ("broken", 0));
 }
 
 #[test]
 fn playback_counts_a_call_that_was_not_recorded_and_keeps_the_next_value() {
     let playback = Playback::new([crate::node::Said::Answer("answer".into())].into());
-    assert_eq!((playback.initial_state(), playback.missed()), (Bytes::new(), 1));
-    assert_eq!((playback.answer(), playback.missed()), (Bytes::from("answer"), 1));
+    assert_eq!((playback.take_initial_state(), playback.missed_call_count()), (Bytes::new(), 1));
+    assert_eq!((playback.take_answer(), playback.missed_call_count()), (Bytes::from("answer"), 1));
 }

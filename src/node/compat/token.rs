@@ -20,7 +20,7 @@ impl Listing {
     }
 
     /// Returns the token of the member's disk, once the member has announced itself.
-    pub(in crate::node) fn claimed_by(&self) -> Option<Token> {
+    pub(in crate::node) fn claimed_disk_token(&self) -> Option<Token> {
         decode(self.token)
     }
 }

@@ -8,7 +8,7 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::application::state_machine::stored::{DatabaseReader, Resources, disk_cost};
+use crate::application::state_machine::stored::{DatabaseReader, ResourceReport, disk_cost};
 use crate::base::sorted_map::SortedMap;
 use crate::base::time::Instant;
 use crate::node::Problem;
@@ -19,7 +19,7 @@ const FAILURE_RETENTION: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct DatabaseStatus {
     /// The disk usage and the limits that the last completed round has measured.
-    pub(in crate::node) resources: Resources,
+    pub(in crate::node) resources: ResourceReport,
     /// Cost of the commands that were applied since the last completed round began, which `resources` may not include.
     unmeasured_cost: u64,
     /// Cost of the commands that were applied since the latest round began, which may still be running.
@@ -30,13 +30,13 @@ pub(in crate::node) struct DatabaseStatus {
 
 impl DatabaseStatus {
     /// Returns the disk space that a command of this length may take, in bytes.
-    pub(in crate::node) fn command_cost(&self, command_length: usize) -> u64 {
+    pub(in crate::node) fn command_disk_bytes(&self, command_length: usize) -> u64 {
         disk_cost(command_length, self.resources.reserve)
     }
 
     /// Adds the cost of a command that was applied.
     pub(in crate::node) fn count_command(&mut self, command_length: usize) {
-        let cost = self.command_cost(command_length);
+        let cost = self.command_disk_bytes(command_length);
         self.unmeasured_cost = self.unmeasured_cost.saturating_add(cost);
         self.cost_since_round_start = self.cost_since_round_start.saturating_add(cost);
     }
@@ -45,7 +45,7 @@ impl DatabaseStatus {
         self.cost_since_round_start = 0;
     }
 
-    pub(in crate::node) fn end_round(&mut self, now: Instant, resources: Resources) {
+    pub(in crate::node) fn end_round(&mut self, now: Instant, resources: ResourceReport) {
         self.resources = resources;
         self.unmeasured_cost = self.cost_since_round_start;
         self.failures.retain(|reader, failed_at| {
@@ -54,7 +54,7 @@ impl DatabaseStatus {
     }
 
     /// Returns whether half of the window is used up.
-    pub(in crate::node) fn is_round_due(&self) -> bool {
+    pub(in crate::node) fn needs_early_round(&self) -> bool {
         self.resources
             .window
             .is_some_and(|window_bytes| self.cost_since_round_start >= window_bytes.div_ceil(2))
@@ -77,7 +77,7 @@ impl DatabaseStatus {
 
     /// Returns at most one problem with the free space, and at most one with reads.
     pub(in crate::node) fn problems(&self) -> impl Iterator<Item = Problem> {
-        let Resources { usage, is_full, missing_bytes, .. } = self.resources;
+        let ResourceReport { usage, is_full, missing_bytes, .. } = self.resources;
         let space_problem = if let Some(missing_bytes) = missing_bytes {
             // A state that another node sends does not fit on the disk.
             Some(Problem::NoRoomForState { missing_bytes })

@@ -63,14 +63,15 @@ impl Context {
     /// Returns the length in bytes of the longest command that fits on the disks of this node and the other voters.
     ///
     /// `None` if none of these disks is full.
-    pub(in crate::node) fn command_limit(&self) -> Option<u64> {
-        let voter_limits = self.reports.peers.keys().filter_map(|node| self.command_limit_of_voter(*node));
+    pub(in crate::node) fn command_bytes_max(&self) -> Option<u64> {
+        let voter_limits =
+            self.reports.peers.keys().filter_map(|node| self.command_bytes_max_of_voter(*node));
         let own_limit = self.database.resources.command_limit;
         voter_limits.chain(own_limit).min()
     }
 
     /// Returns the limit that a member has reported, if it is a voter and its disk is full.
-    fn command_limit_of_voter(&self, node: NodeId) -> Option<u64> {
+    fn command_bytes_max_of_voter(&self, node: NodeId) -> Option<u64> {
         let fitness_report = self.reports.peers.get(&node)?.fitness?;
         let is_disk_full = fitness_report.fitness.obstacle == Some(Unfitness::DiskFull);
         if is_disk_full && self.is_voter(node) { fitness_report.command_limit } else { None }
@@ -79,7 +80,7 @@ impl Context {
     /// Records the length of the longest command that a member's full disk accepts.
     ///
     /// The member sends this limit after its fitness report. It is ignored if that report is missing.
-    pub(in crate::node) fn record_command_limit(&mut self, node: NodeId, command_bytes_max: Option<u64>) {
+    pub(in crate::node) fn record_command_bytes_max(&mut self, node: NodeId, command_bytes_max: Option<u64>) {
         if let Some(peer_report) = self.reports.peers.get_mut(&node)
             && let Some(fitness_report) = &mut peer_report.fitness
         {
@@ -88,7 +89,7 @@ impl Context {
     }
 
     /// Records that a member has requested a chunk of the state, which shows that it lacks its own.
-    pub(in crate::node) fn record_fetch(&mut self, node: NodeId) {
+    pub(in crate::node) fn record_state_request(&mut self, node: NodeId) {
         let expires_at = self.report_expiry();
         self.reports.peers.entry(node).or_default().fetching_until = Some(expires_at);
     }
@@ -107,7 +108,7 @@ impl Context {
     /// Records that the state machine of a follower is behind. The follower repeats its report while that lasts.
     ///
     /// The report of a voter also throttles new commands for a while.
-    pub(in crate::node) fn record_behind(&mut self, node: NodeId) {
+    pub(in crate::node) fn record_lagging_state_machine(&mut self, node: NodeId) {
         if self.is_voter(node) {
             let throttling_duration = self.election_timeout_max() / 2;
             self.reports.start_throttling(node, self.now + throttling_duration);

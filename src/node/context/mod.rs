@@ -165,7 +165,7 @@ impl Context {
         formation: Formation,
         now: Instant,
     ) -> Context {
-        let links = Links::start(&config.peers);
+        let links = Links::new(&config.peers);
         // Only one random stream has this name.
         let stream_index = 0;
         let access_secret = seed.stream("fingerprints", stream_index).draw();
@@ -269,11 +269,11 @@ impl Context {
         let is_removed = |membership: &raft::Membership| {
             membership.removed().contains(&node) && !membership.contains(node)
         };
-        self.membership().is_some_and(is_removed) || self.may_be_assigned_in_lost_log(node)
+        self.membership().is_some_and(is_removed) || self.is_id_possibly_from_lost_log(node)
     }
 
     /// Returns whether this node ID may have been assigned by log entries that a forced recovery or a restore has lost.
-    pub(super) fn may_be_assigned_in_lost_log(&self, node: NodeId) -> bool {
+    pub(super) fn is_id_possibly_from_lost_log(&self, node: NodeId) -> bool {
         let Some(recovery) = self.cluster_state.forced_recovery() else { return false };
         let is_in_assigned_range = recovery.last_assigned.is_some_and(|highest_id| node <= highest_id);
         is_in_assigned_range && self.membership().is_some_and(|membership| !membership.has_known(node))
@@ -364,7 +364,7 @@ impl Context {
 
     /// Appends a control entry to the log, in the same way as [`propose_metadata`](Self::propose_metadata).
     pub(super) fn propose_control_entry(&mut self, control_entry: ControlEntry) {
-        self.handle_raft(raft::Input::Note(control_entry.seal(self.cluster_time())));
+        self.handle_raft(raft::Input::Note(control_entry.encode_at(self.cluster_time())));
     }
 
     /// Counts extra work towards the budget that limits one step of the node. Applying an ordinary entry is one unit.

@@ -31,13 +31,13 @@ impl Context {
         message: PeerMessage,
         depends_on: Option<raft::ReadyNumber>,
     ) {
-        match self.gate.pass_or_hold(self.encode(to, message), depends_on) {
+        match self.gate.pass_or_hold(self.encode_message(to, message), depends_on) {
             Some(outbound) => self.emit_message(outbound),
             None => self.stats.held += 1,
         }
     }
 
-    fn encode(&self, to: Peer, message: PeerMessage) -> OutboundMessage {
+    fn encode_message(&self, to: Peer, message: PeerMessage) -> OutboundMessage {
         OutboundMessage { to, message: compat::message::encode(message, self.config.id, self.boot) }
     }
 
@@ -66,7 +66,7 @@ impl Context {
     /// The removed node stops when a majority has notified it. If those voters then forgot the removal in a crash, they
     /// would need the stopped node's vote, and could never elect a leader again.
     pub(in crate::node) fn notify_removed(&mut self, node: NodeId) {
-        let outbound = self.encode(Peer::Node(node), PeerMessage::Dismissed { node });
+        let outbound = self.encode_message(Peer::Node(node), PeerMessage::Dismissed { node });
         if let Some(outbound) = self.gate.pass_or_hold_for_commit(outbound) {
             self.emit_message(outbound);
         }
@@ -77,17 +77,17 @@ impl Context {
     /// A stalled node drops Raft messages in both directions, and incoming replication messages. It must not lead a
     /// cluster that it cannot serve, nor queue votes and acks that it cannot make durable. Losing messages is always safe.
     pub(in crate::node) fn is_disk_stalled(&self) -> bool {
-        self.in_flight_write_time()
+        self.in_flight_write_duration()
             .is_some_and(|duration| duration > self.election_timeout_max() * DISK_STALL_ELECTION_TIMEOUTS)
     }
 
     /// Returns how long the write in flight has taken so far.
-    pub(in crate::node) fn in_flight_write_time(&self) -> Option<Duration> {
+    pub(in crate::node) fn in_flight_write_duration(&self) -> Option<Duration> {
         self.gate.write_started_at.map(|started_at| self.now.saturating_since(started_at))
     }
 
     /// Returns whether a message that depends on no write would leave at once.
-    pub(in crate::node) fn can_send(&self) -> bool {
+    pub(in crate::node) fn can_send_without_delay(&self) -> bool {
         self.gate.is_boot_durable() && !self.is_disk_stalled()
     }
 
@@ -139,7 +139,7 @@ impl Context {
     }
 
     /// Returns whether an entry that is not applied yet may create this topic. The ID of a topic is the index of that entry.
-    pub(in crate::node) fn may_create_topic(&self, topic: TopicId) -> bool {
+    pub(in crate::node) fn unapplied_entry_may_create_topic(&self, topic: TopicId) -> bool {
         let unapplied_indexes = self.applied.value() + 1..=self.last_index().value();
         unapplied_indexes.contains(&topic.value())
     }
@@ -159,10 +159,14 @@ impl Context {
     }
 
     /// Drops a value of about `length_bytes` bytes: at once, or in a job if it is large.
-    pub(in crate::node) fn discard(&mut self, length_bytes: impl TryInto<u64>, value: impl Send + 'static) {
+    pub(in crate::node) fn drop_in_job_if_large(
+        &mut self,
+        length_bytes: impl TryInto<u64>,
+        value: impl Send + 'static,
+    ) {
         if self.is_too_large_for_step(length_bytes) {
             self.has_garbage = true;
-            self.jobs.discard(value);
+            self.jobs.defer_drop(value);
         } else {
             drop(value);
         }

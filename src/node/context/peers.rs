@@ -56,7 +56,7 @@ impl Context {
         }
         match self.listing_of(node) {
             Some(listing) => Some(listing.address.clone()),
-            None => self.links.last_address_of(node).cloned(),
+            None => self.links.last_known_address_of(node).cloned(),
         }
     }
 
@@ -91,7 +91,7 @@ impl Context {
             let is_seed = self.config.peers.contains(*address);
             (is_other_cluster, is_not_in_directory, is_seed)
         };
-        self.links.addresses_in_any_cluster(node).min_by_key(sort_key).cloned()
+        self.links.up_addresses_of(node).min_by_key(sort_key).cloned()
     }
 
     /// Returns the state of the links, except those to former members that do not answer.
@@ -198,7 +198,7 @@ impl Context {
         let temporary_address = self.links.temporary_address(member);
         let is_connected_elsewhere = self
             .links
-            .addresses_in_cluster(member)
+            .connected_addresses_of(member)
             .any(|connected_address| Some(connected_address) != temporary_address);
         if is_connected_elsewhere { None } else { Some(address.clone()) }
     }
@@ -233,7 +233,7 @@ impl Context {
         if is_address_of_answering_node && !self.was_removed(answering_node) {
             return None;
         }
-        let is_connected_elsewhere = self.links.addresses_in_any_cluster(peer).next().is_some();
+        let is_connected_elsewhere = self.links.up_addresses_of(peer).next().is_some();
         if is_connected_elsewhere { None } else { Some(address.clone()) }
     }
 

@@ -14,7 +14,7 @@ pub(in crate::node) enum Work {
     /// Plan the reassignments that repair partitions, from the inputs in the [`Search`].
     Plan(JobId, Box<Search>),
     /// Encode this copy of the metadata for clients.
-    Metadata(JobId, Box<metadata::Shared>),
+    Metadata(JobId, Box<metadata::ShallowMetadata>),
     /// Call the state machine, which the node has lent to this work.
     StateMachine(Arc<OneShotWork>),
     /// Read a frozen copy of the state, or its database.
@@ -39,7 +39,7 @@ impl Work {
         Work::StateMachine(OneShotWork::new(result_if_not_run, Box::new(work_fn)))
     }
 
-    pub(in crate::node) fn on_copy(
+    pub(in crate::node) fn on_state_copy(
         result_if_not_run: JobResult,
         work_fn: impl FnOnce() -> JobResult + Send + 'static,
     ) -> Work {

@@ -100,7 +100,7 @@ impl Audits {
         self.is_audit_needed = !was_state_hashed;
     }
 
-    pub(in crate::node) fn count_command(&mut self, command_length: usize) {
+    pub(in crate::node) fn add_command_bytes(&mut self, command_length: usize) {
         self.command_bytes = self.command_bytes.saturating_add(to_u64(command_length));
     }
 
@@ -109,7 +109,7 @@ impl Audits {
         let bytes = to_u64(encoded_length);
         self.encoded_bytes = bytes;
         self.command_bytes = 0;
-        if self.is_near_limit(cx) {
+        if self.is_near_snapshot_limit(cx) {
             cx.emit_event(Event::StateNearLimit { bytes, limit: cx.config.limits.snapshot_state_bytes_max });
         }
     }
@@ -125,7 +125,7 @@ impl Audits {
         self.encoded_bytes + self.row_bytes
     }
 
-    pub(in crate::node) fn is_near_limit(&self, cx: &Context) -> bool {
+    pub(in crate::node) fn is_near_snapshot_limit(&self, cx: &Context) -> bool {
         self.encoded_bytes >= warning_threshold_bytes(cx)
     }
 
@@ -145,7 +145,7 @@ impl Audits {
     pub(in crate::node) fn begin_hashing(
         &mut self,
         cx: &mut Context,
-        frozen_copy: calls::FrozenCopy,
+        frozen_copy: calls::FreezeResult,
         row_hasher: Option<RowHasher>,
     ) {
         self.last_audit = Some(Audit {
@@ -155,12 +155,12 @@ impl Audits {
             leader_claim: None,
             is_outdated: false,
         });
-        let version = cx.cluster_state.version();
+        let version = cx.cluster_state.active_version();
         let feature_level = cx.metadata().feature_level();
         let digest_state = move |row_digest: RowDigest| {
             // Each step fails if the state machine has panicked in it. Verifying decodes the state again.
             let VerifiableCopy { state: frozen_state, verifier } = frozen_copy?;
-            let encoded_state = read_back::encode(|| frozen_state.write())?;
+            let encoded_state = read_back::catch_encoding_panic(|| frozen_state.write())?;
             let verifier_report = read_back::verify(verifier, version, &encoded_state)?;
             Ok::<_, RestoreError>(StateDigest {
                 hash: state_hash::compute(&encoded_state, row_digest.hash, verifier_report, feature_level),
@@ -169,7 +169,7 @@ impl Audits {
             })
         };
         let result_if_not_run = JobResult::Audited(None);
-        let job = Work::on_copy(result_if_not_run, move || {
+        let job = Work::on_state_copy(result_if_not_run, move || {
             let row_digest = match row_hasher {
                 Some(hash_rows) => hash_rows(),
                 // A state in memory has no rows.
@@ -184,7 +184,7 @@ impl Audits {
                 }
             }
         });
-        cx.jobs.background.push_back(job);
+        cx.jobs.waiting_background_jobs.push_back(job);
     }
 
     /// Records the result of the job, which is `None` if the state could not be hashed.
@@ -251,7 +251,7 @@ impl Part for Audits {
         // The commands estimate how much the state has grown. Without a minimum for that growth, a sixteenth of the limit, a
         // state just below the threshold would be audited all the time.
         let growth_bytes_min = cx.config.limits.snapshot_state_bytes_max / 16;
-        let may_have_crossed_threshold = !self.is_near_limit(cx)
+        let may_have_crossed_threshold = !self.is_near_snapshot_limit(cx)
             && self.command_bytes >= bytes_to_threshold
             && self.command_bytes >= growth_bytes_min;
         let interval = if may_have_crossed_threshold {

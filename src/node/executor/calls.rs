@@ -66,7 +66,7 @@ pub(in crate::node) struct QueryCapabilities {
     /// Whether the node can hold the query until a key changes (a long poll).
     pub(in crate::node) may_wait: bool,
     /// Whether the node can run the query in a background job.
-    pub(in crate::node) runs_jobs: bool,
+    pub(in crate::node) may_defer: bool,
 }
 
 /// The result of a query.
@@ -93,7 +93,7 @@ pub(in crate::node) fn query(
         {
             return QueryOutcome::WaitsForKey(prefix);
         }
-        if capabilities.runs_jobs
+        if capabilities.may_defer
             && let Some(frozen) = machine.freeze_query(context, query)
         {
             return QueryOutcome::Deferred(frozen);
@@ -104,7 +104,7 @@ pub(in crate::node) fn query(
 }
 
 /// Asks whether a command makes the state larger. If the state machine panics, the answer is `true`.
-pub(in crate::node) fn grows(machine: &dyn StateMachine, command: &[u8]) -> bool {
+pub(in crate::node) fn would_grow_state(machine: &dyn StateMachine, command: &[u8]) -> bool {
     catch_panic(|| machine.grows(command)).unwrap_or(true)
 }
 
@@ -125,7 +125,7 @@ pub(in crate::node) struct HashOptions {
 /// The result of [`hash_state`].
 pub(in crate::node) struct HashOutcome {
     /// Length of the state, if it was encoded.
-    pub(in crate::node) length: Option<usize>,
+    pub(in crate::node) encoded_bytes: Option<usize>,
     /// `Ok(None)` if the state was skipped, or has no comparable hash. `Err` if it could not be encoded and decoded again.
     pub(in crate::node) hash: Result<Option<u64>, RestoreError>,
 }
@@ -141,31 +141,31 @@ pub(in crate::node) fn hash_state(machine: &dyn StateMachine, hash_options: Hash
         None => encode_if_size_unknown,
     };
     if !should_encode {
-        return HashOutcome { length: None, hash: Ok(None) };
+        return HashOutcome { encoded_bytes: None, hash: Ok(None) };
     }
-    let state = match read_back::encode(|| machine.snapshot()) {
+    let state = match read_back::catch_encoding_panic(|| machine.snapshot()) {
         Ok(state) => state,
-        Err(error) => return HashOutcome { length: None, hash: Err(error) },
+        Err(error) => return HashOutcome { encoded_bytes: None, hash: Err(error) },
     };
     effort::spend(to_u64(state.len() / ENCODED_BYTES_PER_UNIT));
     if state.len() > bytes_max {
-        return HashOutcome { length: Some(state.len()), hash: Ok(None) };
+        return HashOutcome { encoded_bytes: Some(state.len()), hash: Ok(None) };
     }
     // A binary that fixes an unreadable format encodes this state differently, so only a readable state is hashed.
     let verification = read_back::verify(verifier(machine), version, &state);
     // The hash covers only the encoded state, and no rows of a database.
     let rows_hash = 0;
     let hash = verification.map(|report| state_hash::compute(&state, rows_hash, report, feature_level));
-    HashOutcome { length: Some(state.len()), hash }
+    HashOutcome { encoded_bytes: Some(state.len()), hash }
 }
 
 /// The result of [`freeze`]. The error is the message of a panic.
-pub(in crate::node) type FrozenCopy = Result<VerifiableCopy, RestoreError>;
+pub(in crate::node) type FreezeResult = Result<VerifiableCopy, RestoreError>;
 
 /// Takes an immutable copy of the state, which a background job can encode and verify.
-pub(in crate::node) fn freeze(machine: &dyn StateMachine) -> FrozenCopy {
+pub(in crate::node) fn freeze(machine: &dyn StateMachine) -> FreezeResult {
     // `freeze` may encode the state at once, so its panic is reported as one of the encoding.
-    let state = read_back::encode(|| machine.freeze())?;
+    let state = read_back::catch_encoding_panic(|| machine.freeze())?;
     Ok(VerifiableCopy { state, verifier: verifier(machine) })
 }
 
@@ -179,7 +179,7 @@ pub(in crate::node) enum RestoreFailure {
     /// The state is unchanged.
     Error(RestoreError),
     /// The state machine panicked, or its database failed, so the state is undefined.
-    Panic(CallError),
+    Fatal(CallError),
 }
 
 /// Replaces the state by an encoded one.
@@ -192,12 +192,14 @@ pub(in crate::node) fn restore(
     state: &[u8],
     is_initial: bool,
 ) -> Result<(), RestoreFailure> {
-    let restore_result = catch_panic(|| machine.restore_as(version, state)).map_err(RestoreFailure::Panic)?;
+    let restore_result = catch_panic(|| machine.restore_as(version, state)).map_err(RestoreFailure::Fatal)?;
     if let Some(stored_state) = machine.stored() {
-        stored_state.handle().check_failure().map_err(RestoreFailure::Panic)?;
+        stored_state.handle().check_failure().map_err(RestoreFailure::Fatal)?;
     }
-    let equals_current_state =
-        || read_back::encode(|| machine.snapshot()).is_ok_and(|current_state| current_state == state);
+    let equals_current_state = || {
+        read_back::catch_encoding_panic(|| machine.snapshot())
+            .is_ok_and(|current_state| current_state == state)
+    };
     match restore_result {
         Ok(()) => Ok(()),
         Err(_) if is_initial && equals_current_state() => Ok(()),

@@ -14,7 +14,7 @@ use super::calls::{
     self, ChangeSummary, HashOptions, HashOutcome, QueryCapabilities, QueryOutcome, RestoreFailure,
 };
 use super::slot::Slot;
-use super::task::{self, ExecutorTask, Results};
+use super::task::{self, ExecutorTask, TaskResults};
 use crate::application::access::{Authorizer, Denial, Permissions};
 use crate::application::state_machine::stored::RowHasher;
 use crate::application::state_machine::{
@@ -34,15 +34,15 @@ pub(in crate::node) enum ClientPayload<'a> {
 }
 
 /// A state machine, and the results of its last task. `T` is a [`Slot`], which holds the state machine.
-pub(in crate::node) struct Host<T: ?Sized> {
+pub(in crate::node) struct StateMachineHost<T: ?Sized> {
     /// The state machine's authorizer, which stays here while the state machine is lent.
     authorizer: OnceCell<Authorizer>,
     /// The encoded initial state, from before the state machine was first lent. The error is the message of a panic.
-    initial_state: Option<Result<Bytes, CallError>>,
+    prepared_initial_state: Option<Result<Bytes, CallError>>,
     /// Whether a job has the current task, and its results have not been taken back yet.
     is_task_handed_out: bool,
     /// The results of the last task that the node has not used yet.
-    results: Results,
+    results: TaskResults,
     /// `Some` if the state machine must stay on this thread.
     local_executor: Option<LocalExecutor>,
     /// Whether the state has changed since the last [`ChangeSummary`].
@@ -52,42 +52,42 @@ pub(in crate::node) struct Host<T: ?Sized> {
     /// Passes the results of the state machine to the flight recorder.
     pub(in crate::node) capture: ResultCapture,
     /// Set during a call whose panic the node does not catch, so that a panic can be attributed to the state machine.
-    pub(in crate::node) is_in_call: Cell<bool>,
+    pub(in crate::node) is_in_unguarded_call: Cell<bool>,
     pub(in crate::node) slot: T,
 }
 
 /// Runs the tasks of a state machine that cannot move to another thread.
 #[derive(Default)]
 struct LocalExecutor {
-    /// The task that waits for [`Host::run_local`].
+    /// The task that waits for [`StateMachineHost::run_local`].
     task: Option<ExecutorTask>,
-    results: Results,
+    results: TaskResults,
 }
 
-impl<T> Host<T> {
-    pub(in crate::node) fn new(slot: T) -> Host<T> {
-        Host {
+impl<T> StateMachineHost<T> {
+    pub(in crate::node) fn new(slot: T) -> StateMachineHost<T> {
+        StateMachineHost {
             authorizer: OnceCell::new(),
-            initial_state: None,
+            prepared_initial_state: None,
             is_task_handed_out: false,
-            results: Results::default(),
+            results: TaskResults::default(),
             local_executor: None,
             has_unreported_change: false,
             is_state_replaced: false,
             capture: ResultCapture::default(),
-            is_in_call: Cell::new(false),
+            is_in_unguarded_call: Cell::new(false),
             slot,
         }
     }
 }
 
-impl Host<dyn Slot + '_> {
+impl StateMachineHost<dyn Slot + '_> {
     /// Returns the state machine. If it is lent, this waits for the end of the job.
-    pub(in crate::node) fn machine(&self) -> &dyn StateMachine {
+    pub(in crate::node) fn state_machine(&self) -> &dyn StateMachine {
         self.slot.machine()
     }
 
-    pub(in crate::node) fn machine_mut(&mut self) -> &mut dyn StateMachine {
+    pub(in crate::node) fn state_machine_mut(&mut self) -> &mut dyn StateMachine {
         self.slot.machine_mut()
     }
 
@@ -121,21 +121,21 @@ impl Host<dyn Slot + '_> {
 
     /// Returns the authorizer. The first call needs the state machine, so it must come before the state machine is lent.
     pub(in crate::node) fn authorizer(&self) -> &Authorizer {
-        self.authorizer.get_or_init(|| self.machine().authorizer())
+        self.authorizer.get_or_init(|| self.state_machine().authorizer())
     }
 
     /// Encodes the state now, because a node that bootstraps a cluster cannot wait for a job.
     pub(in crate::node) fn prepare_initial_state(&mut self) {
-        self.initial_state = Some(catch_panic(|| self.machine().snapshot()));
+        self.prepared_initial_state = Some(catch_panic(|| self.state_machine().snapshot()));
     }
 
     pub(in crate::node) fn forget_initial_state(&mut self) {
-        self.initial_state = None;
+        self.prepared_initial_state = None;
     }
 
     /// Keeps the state machine on this thread.
     ///
-    /// A job is then only a placeholder, and [`run_local`](Host::run_local) carries out its task.
+    /// A job is then only a placeholder, and [`run_local`](StateMachineHost::run_local) carries out its task.
     pub(in crate::node) fn keep_local(&mut self) {
         self.local_executor = Some(LocalExecutor::default());
     }
@@ -171,7 +171,7 @@ impl Host<dyn Slot + '_> {
     }
 
     /// Takes the state machine back from a task that has ended, and keeps the task's results.
-    pub(in crate::node) fn take_back(&mut self) {
+    pub(in crate::node) fn finish_task(&mut self) {
         if !self.is_task_handed_out {
             return;
         }
@@ -183,11 +183,11 @@ impl Host<dyn Slot + '_> {
     }
 
     pub(in crate::node) fn drop_unused_results(&mut self) {
-        self.results = Results::default();
+        self.results = TaskResults::default();
     }
 
     /// Takes the copy of the state that the last task has made.
-    pub(in crate::node) fn take_frozen_copy(&mut self) -> Option<calls::FrozenCopy> {
+    pub(in crate::node) fn take_frozen_copy(&mut self) -> Option<calls::FreezeResult> {
         self.results.frozen_copy.take()
     }
 
@@ -199,7 +199,8 @@ impl Host<dyn Slot + '_> {
     ) -> Result<Bytes, CallError> {
         self.has_unreported_change = true;
         let precomputed = self.results.effect_results.pop_front();
-        let result = precomputed.unwrap_or_else(|| calls::apply_effect(self.machine_mut(), context, effect));
+        let result =
+            precomputed.unwrap_or_else(|| calls::apply_effect(self.state_machine_mut(), context, effect));
         match &result {
             Ok(answer) => self.capture.record_answer(answer),
             Err(error) => self.capture.record_failure(&error.message),
@@ -210,7 +211,7 @@ impl Host<dyn Slot + '_> {
     /// Returns the next deadline, and the keys that have changed after the index `watched_after` if that is given.
     ///
     /// Returns `None` if the state is unchanged since the last call.
-    pub(in crate::node) fn change_summary(
+    pub(in crate::node) fn take_change_summary(
         &mut self,
         watched_after: Option<LogIndex>,
     ) -> Option<ChangeSummary> {
@@ -222,7 +223,8 @@ impl Host<dyn Slot + '_> {
         self.has_unreported_change = false;
         self.is_state_replaced = false;
         let precomputed = self.results.change_summary.take();
-        let summary = precomputed.unwrap_or_else(|| calls::change_summary(self.machine(), watched_after));
+        let summary =
+            precomputed.unwrap_or_else(|| calls::change_summary(self.state_machine(), watched_after));
         match &summary.next_deadline {
             Ok(deadline) => self.capture.record_deadline(*deadline),
             Err(error) => self.capture.record_failure(&error.message),
@@ -248,7 +250,7 @@ impl Host<dyn Slot + '_> {
     ) -> QueryOutcome {
         let precomputed = self.results.query_outcomes.pop_front();
         let outcome =
-            precomputed.unwrap_or_else(|| calls::query(self.machine(), context, query, capabilities));
+            precomputed.unwrap_or_else(|| calls::query(self.state_machine(), context, query, capabilities));
         match &outcome {
             QueryOutcome::Answer(answer) => self.capture.record_answer(answer),
             QueryOutcome::WaitsForKey(_) => self.capture.record_waiting_query(),
@@ -259,9 +261,9 @@ impl Host<dyn Slot + '_> {
     }
 
     /// Returns whether a command makes the state larger.
-    pub(in crate::node) fn grows(&mut self, command: &[u8]) -> bool {
-        let precomputed = self.results.grows.pop_front();
-        let grows = precomputed.unwrap_or_else(|| calls::grows(self.machine(), command));
+    pub(in crate::node) fn would_grow_state(&mut self, command: &[u8]) -> bool {
+        let precomputed = self.results.growth_predictions.pop_front();
+        let grows = precomputed.unwrap_or_else(|| calls::would_grow_state(self.state_machine(), command));
         self.capture.record_grows(grows);
         grows
     }
@@ -276,16 +278,16 @@ impl Host<dyn Slot + '_> {
         answers_hash: &mut Option<u64>,
     ) -> HashOutcome {
         let precomputed = self.results.hash_outcome.take();
-        let replayed_hashes = self.machine().recorded_hashes();
+        let replayed_hashes = self.state_machine().recorded_hashes();
         let hash_outcome = if let Some(hash_outcome) = precomputed {
             hash_outcome
         } else if let Some(hashes) = replayed_hashes {
             *answers_hash = hashes.answers;
             // In a replay, `restore` ignores its argument, and returns whether the recorded state could be decoded.
-            let decode_result = self.machine_mut().restore(&[]);
-            HashOutcome { length: None, hash: decode_result.map(|()| hashes.state) }
+            let decode_result = self.state_machine_mut().restore(&[]);
+            HashOutcome { encoded_bytes: None, hash: decode_result.map(|()| hashes.state) }
         } else {
-            calls::hash_state(self.machine(), hash_options)
+            calls::hash_state(self.state_machine(), hash_options)
         };
         let state_hash = match &hash_outcome.hash {
             Ok(state_hash) => *state_hash,
@@ -297,8 +299,8 @@ impl Host<dyn Slot + '_> {
     }
 
     /// Returns an immutable copy of the state.
-    pub(in crate::node) fn freeze(&mut self) -> calls::FrozenCopy {
-        self.take_frozen_copy().unwrap_or_else(|| calls::freeze(self.machine()))
+    pub(in crate::node) fn freeze(&mut self) -> calls::FreezeResult {
+        self.take_frozen_copy().unwrap_or_else(|| calls::freeze(self.state_machine()))
     }
 
     /// Takes the function that hashes the rows on disk, as they were at the last [`ExecutorTask::Audit`].
@@ -308,14 +310,14 @@ impl Host<dyn Slot + '_> {
 
     /// Returns the first state of a new cluster.
     pub(in crate::node) fn initial_state(&self) -> Bytes {
-        self.is_in_call.set(true);
-        let state = match &self.initial_state {
+        self.is_in_unguarded_call.set(true);
+        let state = match &self.prepared_initial_state {
             Some(Ok(prepared_state)) => prepared_state.clone(),
             // The panic that `prepare_initial_state` has caught is repeated here, where the state is needed.
             Some(Err(panic)) => panic!("{panic}"),
-            None => self.machine().snapshot(),
+            None => self.state_machine().snapshot(),
         };
-        self.is_in_call.set(false);
+        self.is_in_unguarded_call.set(false);
         self.capture.record_initial_state(&state);
         state
     }
@@ -328,29 +330,30 @@ impl Host<dyn Slot + '_> {
     ) -> Result<ClusterState, RestoreFailure> {
         let precomputed = self.results.restore_result.take();
         let restore_result =
-            precomputed.unwrap_or_else(|| task::restore(self.machine_mut(), snapshot, is_initial));
-        self.on_restored(restore_result.as_ref().err());
+            precomputed.unwrap_or_else(|| task::restore(self.state_machine_mut(), snapshot, is_initial));
+        self.record_restore_attempt(restore_result.as_ref().err());
         restore_result
     }
 
     /// Swaps the state with one that a job has decoded. Returns `false` if the state machine does not support that.
     pub(in crate::node) fn swap_state(&mut self, decoded: &mut Decoded) -> Result<bool, RestoreFailure> {
-        let result = catch_panic(|| self.machine_mut().exchange(decoded)).map_err(RestoreFailure::Panic);
+        let result =
+            catch_panic(|| self.state_machine_mut().exchange(decoded)).map_err(RestoreFailure::Fatal);
         let is_unsupported = matches!(result, Ok(false));
         if !is_unsupported {
-            self.on_restored(result.as_ref().err());
+            self.record_restore_attempt(result.as_ref().err());
         }
         result
     }
 
     /// Records an attempt to replace the state, which has succeeded unless there is a `failure`.
-    fn on_restored(&mut self, failure: Option<&RestoreFailure>) {
+    fn record_restore_attempt(&mut self, failure: Option<&RestoreFailure>) {
         self.has_unreported_change = failure.is_none();
         self.is_state_replaced = failure.is_none();
         match failure {
             None => self.capture.record_restore(None),
             Some(RestoreFailure::Error(error)) => self.capture.record_restore(Some(error)),
-            Some(RestoreFailure::Panic(panic)) => self.capture.record_restore_panic(&panic.message),
+            Some(RestoreFailure::Fatal(panic)) => self.capture.record_restore_panic(&panic.message),
         }
     }
 }

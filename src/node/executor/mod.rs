@@ -44,7 +44,7 @@ use serde::{Deserialize, Serialize};
 use super::context::Context;
 use super::parts::Part;
 use super::requests::replies::{Backlog, Query, RepeatedQueries};
-use super::requests::throttle::WAIT_MAX;
+use super::requests::throttle::STATE_MACHINE_WAIT_MAX;
 use super::{Event, Rejection};
 use crate::base::id::{LogIndex, RequestId};
 use crate::base::sorted_map::SortedMap;
@@ -234,9 +234,9 @@ impl Executor {
     }
 
     /// Removes the oldest queued call if it has waited too long or the node has halted, so that the node can reject it.
-    pub(super) fn take_abandoned(&mut self, now: Instant, is_halted: bool) -> Option<RequestId> {
+    pub(super) fn take_call_to_reject(&mut self, now: Instant, is_halted: bool) -> Option<RequestId> {
         let oldest_call = self.read_only_calls.front()?;
-        let has_timed_out = oldest_call.queued_at + WAIT_MAX <= now;
+        let has_timed_out = oldest_call.queued_at + STATE_MACHINE_WAIT_MAX <= now;
         if !is_halted && !has_timed_out {
             return None;
         }
@@ -249,7 +249,7 @@ impl Executor {
     }
 
     /// Returns the number of further queries that may run on frozen copies now.
-    pub(super) fn frozen_query_capacity(&self) -> usize {
+    pub(super) fn free_frozen_query_slots(&self) -> usize {
         FROZEN_QUERIES_MAX.saturating_sub(self.frozen_queries.len())
     }
 
@@ -287,7 +287,7 @@ impl Executor {
     }
 
     /// Returns for how long a committed entry has been waiting for the state machine.
-    pub(super) fn lag(&self, cx: &Context) -> Duration {
+    pub(super) fn apply_lag(&self, cx: &Context) -> Duration {
         let Some(unapplied_since) = self.unapplied_since(cx) else { return Duration::ZERO };
         cx.now.saturating_since(unapplied_since)
     }
@@ -301,7 +301,7 @@ impl Executor {
     /// taken half of one.
     pub(super) fn is_behind(&self, cx: &Context) -> bool {
         let is_slow = |running: &RunningTask| running.started_at + cx.election_timeout_max() / 2 <= cx.now;
-        self.lag(cx) >= cx.election_timeout_max() || self.running.as_ref().is_some_and(is_slow)
+        self.apply_lag(cx) >= cx.election_timeout_max() || self.running.as_ref().is_some_and(is_slow)
     }
 
     /// Returns the part of the lag that a leadership transfer could remove.
@@ -313,7 +313,7 @@ impl Executor {
         let elapsed = cx.now.saturating_since(*started_at);
         let is_specific_to_this_node =
             matches!(kind, TaskKind::Apply | TaskKind::Restore) || elapsed >= STUCK_AFTER;
-        if is_specific_to_this_node { elapsed.max(self.lag(cx)) } else { Duration::ZERO }
+        if is_specific_to_this_node { elapsed.max(self.apply_lag(cx)) } else { Duration::ZERO }
     }
 
     /// Returns the time at which this follower tells its leader that it is behind.
@@ -329,7 +329,8 @@ impl Executor {
 
 impl Part for Executor {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        let reject_at = self.read_only_calls.front().map(|queued_call| queued_call.queued_at + WAIT_MAX);
+        let reject_at =
+            self.read_only_calls.front().map(|queued_call| queued_call.queued_at + STATE_MACHINE_WAIT_MAX);
         let next_report_at = self.running.as_ref().map(|running| running.next_report_at);
         [reject_at, next_report_at, self.behind_notification_due_at(cx)].into_iter().flatten().min()
     }

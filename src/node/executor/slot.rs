@@ -8,7 +8,7 @@
 use core::cell::OnceCell;
 use std::sync::{Arc, Condvar, Mutex};
 
-use super::task::{ExecutorTask, Results};
+use super::task::{ExecutorTask, TaskResults};
 use crate::application::state_machine::{Replay, StateMachine};
 use crate::base::primitives::{lock, unpoisoned};
 use crate::node::context::work::Work;
@@ -30,7 +30,7 @@ pub(in crate::node) trait Slot {
     fn lend(&mut self, task: ExecutorTask) -> Option<Work>;
 
     /// Waits until the job has returned the state machine, and returns the results of its task.
-    fn take_back(&mut self) -> Results;
+    fn take_back(&mut self) -> TaskResults;
 
     /// Returns the work that drops `other_garbage` and then the state machine, which can be slow. `None` if disposal is not allowed.
     fn dispose(&mut self, other_garbage: Box<dyn Send>) -> Option<Work>;
@@ -103,7 +103,7 @@ impl<S: StateMachine> Slot for TypedSlot<S> {
         Some(lend_fn(machine, Arc::clone(&self.return_slot), task))
     }
 
-    fn take_back(&mut self) -> Results {
+    fn take_back(&mut self) -> TaskResults {
         self.wait_for_machine();
         self.return_slot.take_results()
     }
@@ -122,13 +122,13 @@ struct ReturnSlot<S> {
 
 struct Returned<S> {
     machine: Option<S>,
-    results: Results,
+    results: TaskResults,
 }
 
 impl<S> Default for ReturnSlot<S> {
     fn default() -> ReturnSlot<S> {
         ReturnSlot {
-            returned: Mutex::new(Returned { machine: None, results: Results::default() }),
+            returned: Mutex::new(Returned { machine: None, results: TaskResults::default() }),
             machine_returned: Condvar::new(),
         }
     }
@@ -146,7 +146,7 @@ impl<S> ReturnSlot<S> {
         }
     }
 
-    fn take_results(&self) -> Results {
+    fn take_results(&self) -> TaskResults {
         core::mem::take(&mut lock(&self.returned).results)
     }
 }
@@ -155,7 +155,7 @@ impl<S> ReturnSlot<S> {
 struct Loan<S> {
     /// `Some` until the guard is dropped.
     machine: Option<S>,
-    results: Results,
+    results: TaskResults,
     return_slot: Arc<ReturnSlot<S>>,
 }
 
@@ -176,7 +176,7 @@ fn lend<S: StateMachine + Send + 'static>(
     return_slot: Arc<ReturnSlot<S>>,
     task: ExecutorTask,
 ) -> Work {
-    let loan = Loan { machine: Some(machine), results: Results::default(), return_slot };
+    let loan = Loan { machine: Some(machine), results: TaskResults::default(), return_slot };
     // If the job does not run, report one call as completed. The node then finds no result for that call, and makes it itself.
     let result_if_not_run = JobResult::Executed { count: 1 };
     Work::with_state_machine(result_if_not_run, move |should_continue| {

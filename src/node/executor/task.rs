@@ -51,14 +51,14 @@ pub(in crate::node) enum ExecutorTask {
 
 /// What the state machine has returned during a task, in the order of the calls of each kind.
 #[derive(Default)]
-pub(in crate::node) struct Results {
+pub(in crate::node) struct TaskResults {
     pub(super) effect_results: VecDeque<Result<Bytes, CallError>>,
     pub(super) change_summary: Option<ChangeSummary>,
     pub(super) query_outcomes: VecDeque<QueryOutcome>,
     /// For each [`ReadOnlyCall::Grows`], whether the command makes the state larger.
-    pub(super) grows: VecDeque<bool>,
+    pub(super) growth_predictions: VecDeque<bool>,
     pub(super) hash_outcome: Option<HashOutcome>,
-    pub(super) frozen_copy: Option<calls::FrozenCopy>,
+    pub(super) frozen_copy: Option<calls::FreezeResult>,
     pub(super) row_hasher: Option<RowHasher>,
     pub(super) restore_result: Option<Result<ClusterState, RestoreFailure>>,
 }
@@ -70,7 +70,7 @@ impl ExecutorTask {
     pub(in crate::node) fn run(
         self,
         machine: &mut dyn StateMachine,
-        results: &mut Results,
+        results: &mut TaskResults,
         should_continue: &mut dyn FnMut() -> bool,
     ) -> usize {
         match self {
@@ -166,20 +166,21 @@ fn call_read_only(
     call: &ReadOnlyCall,
     context: QueryContext,
     capabilities: QueryCapabilities,
-    results: &mut Results,
+    results: &mut TaskResults,
 ) -> usize {
     match call {
         ReadOnlyCall::Query(query) => {
             // This adds the caller, and the index up to which a long poll has seen the changes.
-            let query_context = query.complete_context(context);
+            let query_context = query.specialize_context(context);
             let outcome = calls::query(machine, &query_context, &query.bytes, capabilities);
             let length = if let QueryOutcome::Answer(answer) = &outcome { answer.len() } else { 0 };
             results.query_outcomes.push_back(outcome);
             length
         }
         ReadOnlyCall::Grows(submitted) => {
-            let grows = submitted.proposal.command().is_some_and(|command| calls::grows(machine, command));
-            results.grows.push_back(grows);
+            let grows =
+                submitted.proposal.command().is_some_and(|command| calls::would_grow_state(machine, command));
+            results.growth_predictions.push_back(grows);
             0
         }
     }
@@ -194,6 +195,6 @@ pub(super) fn restore(
     is_initial_snapshot: bool,
 ) -> Result<ClusterState, RestoreFailure> {
     let (cluster_state, machine_state) = ClusterState::restore(snapshot).map_err(RestoreFailure::Error)?;
-    calls::restore(machine, cluster_state.version(), machine_state, is_initial_snapshot)?;
+    calls::restore(machine, cluster_state.active_version(), machine_state, is_initial_snapshot)?;
     Ok(cluster_state)
 }

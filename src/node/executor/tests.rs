@@ -4,7 +4,7 @@ use core::assert_matches;
 
 use bytes::Bytes;
 
-use super::task::{ExecutorTask, Results};
+use super::task::{ExecutorTask, TaskResults};
 use super::*;
 use crate::application::state_machine::{
     ApplyError, Context, Frozen, QueryContext, RestoreError, StateMachine,
@@ -423,7 +423,12 @@ fn timer_under_way_counts_against_the_window_of_a_database() {
     let before = last(&cluster);
     send(&mut cluster, leader, command("alarm"));
     cluster.settle();
-    while cluster.nodes[&leader].core.state.lease_timer.timers_in_flight(&cluster.nodes[&leader].core.cx) == 0
+    while cluster.nodes[&leader]
+        .core
+        .parts
+        .lease_timer
+        .unapplied_timer_entry_count(&cluster.nodes[&leader].core.cx)
+        == 0
     {
         assert!(last(&cluster) < before + 100, "the alarm does not ring");
         execute(&mut cluster, &[1, 2, 3]);
@@ -433,7 +438,7 @@ fn timer_under_way_counts_against_the_window_of_a_database() {
     for (calls, appended) in [(1, 0), (2, 1)] {
         let database = &mut cluster.nodes.get_mut(&leader).unwrap().core.cx.database;
         database.resources.reserve = 1 << 20;
-        database.resources.window = Some(calls * database.command_cost(0));
+        database.resources.window = Some(calls * database.command_disk_bytes(0));
         send(&mut cluster, leader, command("x"));
         cluster.pass(SECOND / 100);
         assert_eq!(last(&cluster), timer + appended);
@@ -484,7 +489,7 @@ fn the_time_of_queries_survives_a_restart_and_a_command_in_flight() {
     let time = |cluster: &Cluster<Text>| {
         cluster.nodes[&follower]
             .core
-            .state
+            .parts
             .time_keeper
             .estimate_cluster_time(&cluster.nodes[&follower].core.cx)
     };
@@ -560,7 +565,7 @@ fn apply_in_one_task(machine: &mut Text, proposals: Vec<Bytes>) -> usize {
     let positions = (3..).map(|index| Position { index: LogIndex::new(index), ..BIRTH });
     let entries = positions.zip(proposals).map(|(at, proposal)| Entry::of_command(at, proposal)).collect();
     let task = ExecutorTask::Apply { dry_run: cluster_state.dry_run(), entries, watched_after: None };
-    task.run(machine, &mut Results::default(), &mut || true)
+    task.run(machine, &mut TaskResults::default(), &mut || true)
 }
 
 #[test]

@@ -79,7 +79,7 @@ pub(super) struct OutboundMessage {
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Released {
     /// Number of the last `Ready` that is durable.
-    pub(super) ready: Option<ReadyNumber>,
+    pub(super) ready_number: Option<ReadyNumber>,
     /// Whether a formation state was in the batch.
     pub(super) has_formation_state: bool,
     /// Whether the batch referred to a new snapshot.
@@ -87,7 +87,7 @@ pub(super) struct Released {
     /// Messages that depended on the batch.
     pub(super) outbound_messages: Vec<OutboundMessage>,
     /// The end of each partition log that the batch has changed. The logs are durable up to there.
-    pub(super) marks: Marks,
+    pub(super) end_offsets: Marks,
 }
 
 /// What the node learns when one batch is durable, apart from the messages. It becomes part of [`Released`].
@@ -156,7 +156,7 @@ impl Gate {
     }
 
     /// Adds the writes of a `Ready` to the open batch. Returns its number if it counts as durable already.
-    pub(super) fn persist(&mut self, ready: Persist) -> Option<ReadyNumber> {
+    pub(super) fn add_ready(&mut self, ready: Persist) -> Option<ReadyNumber> {
         let ready_number = ready.number;
         if let Some(snapshot) = ready.snapshot {
             // A snapshot from the leader replaces the whole log, and any pending compaction.
@@ -220,7 +220,7 @@ impl Gate {
 
     /// Adds a saved snapshot of this node to the open batch. It replaces the entries up to its index, all of which
     /// are durable.
-    pub(super) fn compact(&mut self, snapshot: Snapshot) {
+    pub(super) fn add_compaction(&mut self, snapshot: Snapshot) {
         self.open_batch.entries.retain(|entry| entry.at.index > snapshot.at.index);
         self.open_batch.compact = Some(snapshot);
         self.open_dependents.has_snapshot = true;
@@ -268,7 +268,7 @@ impl Gate {
         let batch_id = if let Some(ready_number) = depends_on
             && ready_number > self.last_durable_ready
         {
-            self.batch_of(ready_number)
+            self.batch_id_of(ready_number)
         } else if self.is_boot_durable() {
             return Some(outbound);
         } else {
@@ -334,7 +334,13 @@ impl Gate {
         let released_messages = self.held.drain(..released_count).map(|message| message.outbound);
         let outbound_messages = without_superseded_acknowledgements(released_messages);
         let Dependents { ready, has_formation_state, has_snapshot, marks, .. } = dependents;
-        Released { ready, has_formation_state, has_snapshot, outbound_messages, marks }
+        Released {
+            ready_number: ready,
+            has_formation_state,
+            has_snapshot,
+            outbound_messages,
+            end_offsets: marks,
+        }
     }
 
     /// Returns whether the boot number is durable, so that messages may leave.
@@ -349,7 +355,7 @@ impl Gate {
     }
 
     /// Returns the batch that contains a `Ready` which is not durable yet.
-    fn batch_of(&self, ready_number: ReadyNumber) -> WriteId {
+    fn batch_id_of(&self, ready_number: ReadyNumber) -> WriteId {
         match &self.in_flight {
             Some(in_flight) if in_flight.ready.is_some_and(|last_ready| ready_number <= last_ready) => {
                 in_flight.id

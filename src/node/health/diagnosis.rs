@@ -105,21 +105,21 @@ impl Diagnosis {
     }
 
     /// Returns the duration of the last write, or of the one in progress if that has taken longer.
-    pub(in crate::node) fn last_write_time(&self, cx: &Context) -> Duration {
+    pub(in crate::node) fn last_write_duration(&self, cx: &Context) -> Duration {
         let [latest_duration, ..] = self.write_durations;
-        latest_duration.max(cx.in_flight_write_time().unwrap_or_default())
+        latest_duration.max(cx.in_flight_write_duration().unwrap_or_default())
     }
 
     /// Returns the duration of the fastest recent write, or of the one in progress if that has taken longer.
-    pub(in crate::node) fn fastest_write_time(&self, cx: &Context) -> Duration {
+    pub(in crate::node) fn fastest_write_duration(&self, cx: &Context) -> Duration {
         let fastest_duration = self.write_durations.into_iter().min().unwrap_or_default();
-        fastest_duration.max(cx.in_flight_write_time().unwrap_or_default())
+        fastest_duration.max(cx.in_flight_write_duration().unwrap_or_default())
     }
 
     /// Records that the write in flight has completed.
     pub(in crate::node) fn record_write(&mut self, cx: &Context) {
         self.write_durations.rotate_right(1);
-        self.write_durations[0] = cx.in_flight_write_time().unwrap_or_default();
+        self.write_durations[0] = cx.in_flight_write_duration().unwrap_or_default();
         self.last_write_at = cx.now;
     }
 
@@ -208,7 +208,7 @@ impl Diagnosis {
 
     fn disk_problem(&self, cx: &Context) -> Option<Problem> {
         if cx.is_disk_stalled() {
-            return cx.in_flight_write_time().map(Problem::DiskHung);
+            return cx.in_flight_write_duration().map(Problem::DiskHung);
         }
         let fastest_duration = self.write_durations.into_iter().min()?;
         is_disk_slow(fastest_duration, &cx.config.timing).then_some(Problem::DiskSlow(fastest_duration))
@@ -226,7 +226,7 @@ impl Diagnosis {
         self.peers.retain(|node, _| peers.contains(node));
         for node in peers {
             let symptoms = self.peers.entry(node).or_default();
-            symptoms.observe(connected_nodes.contains(&node), cx.can_send());
+            symptoms.observe(connected_nodes.contains(&node), cx.can_send_without_delay());
             let stays_disconnected = symptoms.disconnected_reviews > 1;
             let swim_member = cx.swim.as_deref().and_then(|swim| swim.member(node));
             if stays_disconnected {

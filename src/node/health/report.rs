@@ -3,7 +3,7 @@
 use crate::base::id::LogIndex;
 use crate::node::membership::changes::enrolling::pending_joins;
 use crate::node::membership::gossip::{gossip_status, has_left_gossip};
-use crate::node::partitions::heartbeat::has_left_partitions;
+use crate::node::partitions::heartbeat::is_partition_handover_over;
 use crate::node::parts::node_core::Core;
 use crate::node::requests::full_disk;
 use crate::node::snapshots::state_transfer::FetchProgress;
@@ -15,19 +15,19 @@ impl Core<'_> {
         Health {
             ready: self.readiness(),
             // The highest index at which the state machine could not decode its own snapshot.
-            unreadable_state: self.state.snapshots.unreadable,
-            apply_lag: self.state.executor.lag(&self.cx),
-            state_bytes: self.state.audits.state_bytes(),
-            is_state_near_limit: self.state.audits.is_near_limit(&self.cx),
+            unreadable_state: self.parts.snapshots.unreadable,
+            apply_lag: self.parts.executor.apply_lag(&self.cx),
+            state_bytes: self.parts.audits.state_bytes(),
+            is_state_near_limit: self.parts.audits.is_near_snapshot_limit(&self.cx),
             state_bytes_fetched: self.state_fetch_progress().map(|progress| progress.received_bytes),
             state_bytes_sent: self.cx.state_bytes_sent,
-            problems: self.state.diagnosis.problems(&self.cx),
-            write_time: self.state.diagnosis.last_write_time(&self.cx),
+            problems: self.parts.diagnosis.problems(&self.cx),
+            write_time: self.parts.diagnosis.last_write_duration(&self.cx),
             pending_joins: pending_joins(&self.cx),
-            integrity: self.state.repair.integrity(),
+            integrity: self.parts.repair.integrity(),
             // Why this node is not eligible to lead.
             unfitness: self.unfitness(),
-            priority: self.state.leadership.priority,
+            priority: self.parts.leadership.priority,
             // The identity of the cluster, across forced recoveries.
             lineage: self.cx.cluster_state.lineage(),
             database: self.cx.has_database.then_some(self.cx.database.resources.usage),
@@ -38,14 +38,14 @@ impl Core<'_> {
 
     /// Returns `None` unless this node is a member, and is fetching its state from another node.
     fn state_fetch_progress(&self) -> Option<FetchProgress> {
-        if self.cx.raft.is_some() { self.state.state_transfer.progress() } else { None }
+        if self.cx.raft.is_some() { self.parts.state_transfer.progress() } else { None }
     }
 
     /// Returns the status of the state machine. Its *rules* are its name and its versions.
     pub(in crate::node) fn machine_status(&self) -> MachineStatus {
-        let supported_rules = self.state.binary_versions.own.clone();
+        let supported_rules = self.parts.binary_versions.own.clone();
         let active_rules = self.cx.cluster_state.rules().cloned();
-        let first_divergence = self.state.comparison.difference.clone();
+        let first_divergence = self.parts.comparison.difference.clone();
         let snapshot_index = match &self.cx.snapshot {
             Some(snapshot) => snapshot.at.index,
             // The node is not a member yet.
@@ -54,7 +54,7 @@ impl Core<'_> {
         MachineStatus {
             rules: supported_rules,
             in_force: active_rules,
-            waits_for: self.state.binary_versions.members_blocking_upgrade(&self.cx),
+            waits_for: self.parts.binary_versions.members_blocking_upgrade(&self.cx),
             difference: first_divergence,
             applied: self.cx.applied,
             snapshot: snapshot_index,
@@ -71,8 +71,8 @@ impl Core<'_> {
             .formation
             .refusal()
             .cloned()
-            .or_else(|| self.state.other_clusters.split_brain_refusal(&self.cx))
-            .or_else(|| self.state.binary_versions.mismatch_refusal(&self.cx));
+            .or_else(|| self.parts.other_clusters.split_brain_refusal(&self.cx))
+            .or_else(|| self.parts.binary_versions.mismatch_refusal(&self.cx));
         let formation_state = self.cx.formation.standing().clone();
         Status {
             node: self.cx.config.id,
@@ -90,7 +90,7 @@ impl Core<'_> {
 
     /// Returns whether the node rejects commands that grow its state, because its disk is full.
     pub(in crate::node) fn accepts_only_deletions(&self) -> bool {
-        full_disk::is_local_disk_full(&self.cx, &self.state.snapshots)
+        full_disk::is_local_disk_full(&self.cx, &self.parts.snapshots)
     }
 
     /// Returns why the node has halted. If the halt must be recorded on disk, returns `None` until that final write is durable.
@@ -101,14 +101,14 @@ impl Core<'_> {
     /// Returns whether a graceful shutdown is complete.
     pub(in crate::node) fn has_left(&self) -> bool {
         let cx = &self.cx;
-        let state = &self.state;
+        let state = &self.parts;
         let is_shutting_down = state.leaving.since.is_some();
         if !is_shutting_down {
             return false;
         }
         let has_answered_all_commands =
-            state.proposals.in_flight() == 0 && state.forwards.pending_count() == 0;
-        let has_left_partitions_and_gossip = has_left_partitions(cx) && has_left_gossip(cx);
+            state.proposals.in_flight_count() == 0 && state.forwards.pending_count() == 0;
+        let has_left_partitions_and_gossip = is_partition_handover_over(cx) && has_left_gossip(cx);
         if !has_answered_all_commands || !has_left_partitions_and_gossip {
             return false;
         }
@@ -121,32 +121,32 @@ impl Core<'_> {
 
     /// Returns whether callers wait for commands that are committed, but that the state machine has not applied yet.
     pub(in crate::node) fn has_callers_awaiting_apply(&self) -> bool {
-        self.cx.indexes().is_some_and(|indexes| self.state.proposals.has_caller_waiting_up_to(indexes.commit))
+        self.cx.indexes().is_some_and(|indexes| self.parts.proposals.has_caller_waiting_up_to(indexes.commit))
     }
 
     pub(in crate::node) fn readiness(&self) -> Result<(), NotReady> {
         if let Some(halt) = &self.halted {
             return Err(NotReady::Halted(halt.clone()));
         }
-        if self.state.leaving.since.is_some() {
+        if self.parts.leaving.since.is_some() {
             return Err(NotReady::ShuttingDown);
         }
         // The voters compare the hashes of their state machines. This node is outvoted if a quorum contradicts it, and
         // suspect if it differs from the leader and no other voter agrees with it.
-        if self.state.verdict.is_outvoted_and_replaceable(&self.cx) || self.state.verdict.is_suspect(&self.cx)
+        if self.parts.verdict.is_outvoted_and_replaceable(&self.cx) || self.parts.verdict.is_suspect(&self.cx)
         {
             return Err(NotReady::Diverged);
         }
         if self.cx.is_disk_stalled() {
             return Err(NotReady::DiskHung);
         }
-        if let Some(unusable_snapshot_reason) = self.state.snapshots.refusal() {
+        if let Some(unusable_snapshot_reason) = self.parts.snapshots.not_ready_reason() {
             return Err(unusable_snapshot_reason);
         }
         if let Some(FetchProgress { gap, received_bytes }) = self.state_fetch_progress() {
             return Err(NotReady::FetchingState { gap, bytes: received_bytes });
         }
-        self.state.readiness.check_ready(&self.cx, self.state.snapshots.is_store_full())
+        self.parts.readiness.check_ready(&self.cx, self.parts.snapshots.is_store_full())
     }
 }
 

@@ -60,7 +60,7 @@ pub(super) struct DriverAdapter {
     /// Number of store tasks issued so far, apart from reads. It lets a task detect that it runs out of order.
     issued_non_read_count: u64,
     /// Whether the store has provided a [`SnapshotSaver`](super::storage::SnapshotSaver), so that a job saves each snapshot.
-    has_saver: bool,
+    has_snapshot_saver: bool,
     watchdog: Watchdog,
     /// Start of the graceful shutdown. `None` again once its `Stop` has been returned.
     shutdown_started_at: Option<Instant>,
@@ -89,7 +89,7 @@ impl DriverAdapter {
             next_space_check_at: node.cx.now,
             maintenance: MaintenanceSchedule::default(),
             issued_non_read_count: 0,
-            has_saver: false,
+            has_snapshot_saver: false,
             watchdog: Watchdog::new(node.cx.config.id, node.cx.config.peers.clone()),
             shutdown_started_at: None,
             is_halt_reported: false,
@@ -133,7 +133,7 @@ impl DriverAdapter {
     fn accept_result(&mut self, now: Instant, receipt: &Receipt) -> bool {
         let is_for_this_node = self.watchdog.accept_result(receipt);
         if is_for_this_node && receipt.kind == WorkKind::Task {
-            self.has_saver |= receipt.task_report.has_saver;
+            self.has_snapshot_saver |= receipt.task_report.has_saver;
             self.maintenance.on_task_ended(now, receipt.task_report.maintenance_need);
         }
         is_for_this_node
@@ -144,7 +144,7 @@ impl DriverAdapter {
         match input {
             LocalInput::Leave if self.shutdown_started_at.is_none() => self.shutdown_started_at = Some(now),
             // The driver reports on the connection to a peer.
-            LocalInput::Link { name, .. } => self.watchdog.check_link(name),
+            LocalInput::Link { name, .. } => self.watchdog.check_was_dialed(name),
             LocalInput::WallClock(_) => self.watchdog.on_wall_clock_reported(),
             _ => {}
         }
@@ -200,7 +200,7 @@ impl DriverAdapter {
                     if let Some(state_machine_work) = node.lend_state_machine() {
                         return Some(NodeOutput::Job(self.issue_background_job(node, state_machine_work)));
                     }
-                    if let Some(violation) = self.watchdog.poll() {
+                    if let Some(violation) = self.watchdog.poll_violation() {
                         return Some(NodeOutput::Event(violation));
                     }
                     if let Some(stop) = self.poll_stop(node) {
@@ -209,7 +209,7 @@ impl DriverAdapter {
                     self.phase = Phase::Drained;
                 }
                 // An input that the node ignores begins no drain, but can still be a violation.
-                Phase::Drained => return self.watchdog.poll().map(NodeOutput::Event),
+                Phase::Drained => return self.watchdog.poll_violation().map(NodeOutput::Event),
             }
         }
     }
@@ -235,16 +235,16 @@ impl DriverAdapter {
         }
         if self.space_check_deadline(node).is_some_and(|deadline| deadline <= now) {
             self.next_space_check_at = now + SPACE_CHECK_INTERVAL;
-            return Some(self.store_output(StoreOperation::CheckFreeSpace));
+            return Some(self.store_task_output(StoreOperation::CheckFreeSpace));
         }
         if self.maintenance.deadline().is_some_and(|deadline| deadline <= now) {
             // `Tidy` is one step of maintenance.
-            return Some(self.store_output(StoreOperation::Tidy));
+            return Some(self.store_task_output(StoreOperation::Tidy));
         }
         None
     }
 
-    fn store_output(&mut self, operation: StoreOperation) -> NodeOutput {
+    fn store_task_output(&mut self, operation: StoreOperation) -> NodeOutput {
         NodeOutput::Store(self.issue_task(operation))
     }
 
@@ -253,7 +253,7 @@ impl DriverAdapter {
         let task = StoreTask {
             operation,
             preceding_non_read_count: self.issued_non_read_count,
-            receipt: self.watchdog.issue(WorkKind::Task),
+            receipt: self.watchdog.issue_receipt(WorkKind::Task),
         };
         if !task.is_read() {
             self.issued_non_read_count += 1;
@@ -262,7 +262,7 @@ impl DriverAdapter {
     }
 
     fn issue_job(&mut self, work: JobWork) -> NodeJob {
-        NodeJob { work, receipt: self.watchdog.issue(WorkKind::Job) }
+        NodeJob { work, receipt: self.watchdog.issue_receipt(WorkKind::Job) }
     }
 
     pub(super) fn issue_background_job(&mut self, node: &Core<'_>, work: Work) -> NodeJob {
@@ -271,12 +271,12 @@ impl DriverAdapter {
 
     fn translate(&mut self, node: &mut Core<'_>, output: Output) -> NodeOutput {
         match output {
-            Output::Write(batch) => self.store_output(StoreOperation::Write(batch)),
-            Output::Read { id, read } => self.store_output(StoreOperation::Read { id, read }),
-            Output::SaveSnapshot(snapshot) if self.has_saver => {
+            Output::Write(batch) => self.store_task_output(StoreOperation::Write(batch)),
+            Output::Read { id, read } => self.store_task_output(StoreOperation::Read { id, read }),
+            Output::SaveSnapshot(snapshot) if self.has_snapshot_saver => {
                 NodeOutput::Job(self.issue_job(JobWork::SaveSnapshot(snapshot)))
             }
-            Output::SaveSnapshot(snapshot) => self.store_output(StoreOperation::Save(snapshot)),
+            Output::SaveSnapshot(snapshot) => self.store_task_output(StoreOperation::Save(snapshot)),
             Output::BuildSnapshot => {
                 let waiting_job = node.cx.jobs.waiting_snapshot_job.take();
                 let frozen_state = waiting_job.expect("one snapshot job waits for each `BuildSnapshot`");
@@ -311,7 +311,7 @@ impl DriverAdapter {
             return Some(NodeOutput::Job(self.issue_background_job(node, work)));
         }
         let upkeep = node.take_upkeep()?;
-        Some(self.store_output(StoreOperation::Upkeep(upkeep)))
+        Some(self.store_task_output(StoreOperation::Upkeep(upkeep)))
     }
 
     fn poll_stop(&mut self, node: &Core<'_>) -> Option<NodeOutput> {

@@ -23,7 +23,7 @@ impl<S: StateMachine> Node<S> {
     /// of the applied index.
     #[must_use]
     pub fn state_machine(&self) -> &S {
-        self.core.host.slot.typed_machine()
+        self.core.state_machine_host.slot.typed_machine()
     }
 
     /// Returns the replicated state of the cluster itself, for the simulator.
@@ -38,7 +38,7 @@ impl<S: StateMachine> Node<S> {
     pub(crate) fn fingerprints(&self) -> Vec<crate::node::Fingerprint> {
         let core = self.core();
         crate::node::Fingerprint::recent(
-            &core.state.comparison,
+            &core.parts.comparison,
             core.cx.applied,
             core.cx.metadata().feature_level(),
         )
@@ -46,8 +46,8 @@ impl<S: StateMachine> Node<S> {
 
     /// Returns whether a command may have been applied since the last *mark*, the entry at which the nodes compare their hashes.
     #[cfg(feature = "quic-base")]
-    pub(crate) fn awaits_comparison(&self) -> bool {
-        self.core().state.comparison.is_mark_due
+    pub(crate) fn may_have_unhashed_commands(&self) -> bool {
+        self.core().parts.comparison.is_mark_due
     }
 
     /// Returns the number of open client sessions, as of the last entry that this node has applied.
@@ -108,7 +108,7 @@ impl<S: StateMachine> Node<S> {
     /// Returns the number of commands that the leader has queued for its next append.
     #[must_use]
     pub fn commands_waiting(&self) -> usize {
-        self.core.state.proposals.queued.len()
+        self.core.parts.proposals.queued.len()
     }
 
     /// Returns the index of the first log entry that is still in memory, once the cluster has formed.
@@ -188,7 +188,7 @@ impl<S: StateMachine> Node<S> {
     /// Returns the node's term if it holds a leader lease at `now`.
     #[must_use]
     pub fn read_lease(&self, now: Instant) -> Option<Term> {
-        self.core.state.reads.lease_at(&self.core.cx, now).map(|lease| lease.term)
+        self.core.parts.reads.lease_at(&self.core.cx, now).map(|lease| lease.term)
     }
 
     /// Returns whether the graceful shutdown that [`Input::Leave`](crate::node::Input::Leave) began is complete.
@@ -210,20 +210,20 @@ impl<S: StateMachine> Node<S> {
     /// Returns the node's partition replicas, or `None` if partitioning is disabled.
     #[must_use]
     pub fn replicas(&self) -> Option<&Replicas> {
-        self.core.state.replica_host.replicas.as_deref()
+        self.core.parts.replica_host.replicas.as_deref()
     }
 
     /// Returns the number of bytes received so far of an incoming snapshot.
     #[must_use]
     pub fn snapshot_bytes_received(&self) -> u64 {
-        self.core.state.transfers.received_bytes()
+        self.core.parts.transfers.received_bytes()
     }
 
     /// Iterates over the encoded states of the snapshots in memory: the latest snapshot, and those being saved or sent.
     pub(crate) fn snapshot_states(&self) -> impl Iterator<Item = &Bytes> {
         let latest = self.core.cx.snapshot.iter();
-        let pending = self.core.state.snapshots.pending_snapshot();
-        let states_being_sent = self.core.state.transfers.outgoing_states();
+        let pending = self.core.parts.snapshots.pending_snapshot();
+        let states_being_sent = self.core.parts.transfers.outgoing_states();
         latest.chain(pending).map(|snapshot| &snapshot.state).chain(states_being_sent)
     }
 }
@@ -250,13 +250,13 @@ impl<S> Node<S> {
 
     /// Starts capturing the state machine's return values for the flight recorder: see [`take_said`](Node::take_said).
     pub fn overhear(&self) {
-        self.core.host.capture.start();
+        self.core.state_machine_host.capture.start();
     }
 
     /// Takes the state machine's return values that were [captured](Node::overhear) since the last call, in order.
     #[must_use]
     pub fn take_said(&self) -> Vec<Said> {
-        self.core.host.capture.take()
+        self.core.state_machine_host.capture.take()
     }
 
     /// Returns whether a call into the state machine is in progress.
@@ -264,6 +264,6 @@ impl<S> Node<S> {
     /// After a panic, `true` means that the panic came from the state machine.
     #[must_use]
     pub fn is_in_state_machine(&self) -> bool {
-        self.core.host.is_in_call.get()
+        self.core.state_machine_host.is_in_unguarded_call.get()
     }
 }

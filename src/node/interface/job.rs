@@ -57,7 +57,8 @@ impl NodeJob {
             },
             JobWork::SaveSnapshot(snapshot) => {
                 // The guard disables the store after an `Err`. A failed save must not do that, so it is wrapped in `Ok`.
-                let result = store_guard.perform(|| Ok(store_guard.save_detached(&snapshot)));
+                let result =
+                    store_guard.run_unless_failed(|| Ok(store_guard.save_with_detached_saver(&snapshot)));
                 save_result_to_input(result.flatten())
             }
             JobWork::Background(job) => job.run_catching_panic(should_continue),

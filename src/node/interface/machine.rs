@@ -198,12 +198,12 @@ impl<S: StateMachine> NodeMachine<S> {
     ///
     /// Call this after each [`NodeOutput::Settled`], or never: the node collects timings only after the first call.
     pub fn drain_timings(&mut self, mut report: impl FnMut(RequestTiming)) {
-        let parts = &mut self.node.core_mut().state;
-        for request_id in parts.waiting_queries.take_new_request_ids() {
+        let parts = &mut self.node.core_mut().parts;
+        for request_id in parts.waiting_queries.take_newly_waiting_ids() {
             report(RequestTiming::QueryWaits(request_id));
         }
         if let Some(replicas) = &mut parts.replica_host.replicas {
-            for arrived_at in replicas.drain_arrivals() {
+            for arrived_at in replicas.drain_answered_arrival_times() {
                 report(RequestTiming::BatchAnswered(arrived_at));
             }
         }

@@ -33,7 +33,7 @@ impl StoreMaintenance {
     /// If the store has failed, returns the input that halts the node.
     pub fn step(&self, storage: &mut dyn Storage) -> Result<bool, Box<NodeInput>> {
         let StoreMaintenance(issuer) = self;
-        issuer.store_guard.perform(|| storage.tidy()).map_err(|error| {
+        issuer.store_guard.run_unless_failed(|| storage.tidy()).map_err(|error| {
             // `WriteFailed` reports every fatal error of the store. The default ID stands for no batch.
             let failure = Input::WriteFailed { id: WriteId::default(), reason: error.to_string() };
             Box::new(failure.into())

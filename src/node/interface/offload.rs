@@ -19,20 +19,20 @@ impl<S: StateMachine> Node<S> {
         S: Send + 'static,
     {
         // Even a state machine that runs inline can be dropped on another thread.
-        self.core.host.slot.allow_disposal();
+        self.core.state_machine_host.slot.allow_disposal();
         if !self.state_machine().runs_inline() {
-            self.core_mut().defer_calls();
+            self.core_mut().enable_executor();
             // Caches the state machine's authorizer, which the node also needs while a job has borrowed the state machine.
-            self.core().host.authorizer();
-            self.core.host.slot.allow_lending();
+            self.core().state_machine_host.authorizer();
+            self.core.state_machine_host.slot.allow_lending();
         }
     }
 
     /// Like [`offload`](Node::offload), for a state machine that stays on the node's thread.
     pub(super) fn offload_locally(&mut self) {
         if !self.state_machine().runs_inline() {
-            self.core_mut().defer_calls();
-            self.core_mut().host.keep_local();
+            self.core_mut().enable_executor();
+            self.core_mut().state_machine_host.keep_local();
         }
     }
 
@@ -42,7 +42,7 @@ impl<S: StateMachine> Node<S> {
     #[must_use]
     #[doc(hidden)]
     pub fn pending_task(&self) -> Option<bool> {
-        self.core.state.executor.running_kind().map(|kind| matches!(kind, TaskKind::Apply))
+        self.core.parts.executor.running_kind().map(|kind| matches!(kind, TaskKind::Apply))
     }
 }
 
@@ -51,7 +51,7 @@ impl<S: StateMachine> Node<S> {
 impl<S: StateMachine> Node<S> {
     /// Like [`offload`](Node::offload), but only [`run_pending_task`](Node::run_pending_task) carries out the tasks.
     pub(crate) fn defer_calls(&mut self) {
-        self.core_mut().defer_calls();
+        self.core_mut().enable_executor();
     }
 
     /// Carries out the pending task as its job would. The returned input must be the next one that the node gets.
@@ -59,7 +59,7 @@ impl<S: StateMachine> Node<S> {
         &mut self,
         mut should_continue: impl FnMut() -> bool,
     ) -> Option<crate::node::Input> {
-        self.core_mut().host.keep_local();
+        self.core_mut().state_machine_host.keep_local();
         // This prepares the task for `run_local`. The job is only a placeholder, because the state machine stays local.
         let placeholder_job = self.core_mut().lend_state_machine();
         drop(placeholder_job);

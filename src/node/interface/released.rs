@@ -52,7 +52,7 @@ impl<S: StateMachine> Node<S> {
         let core = self.core_mut();
         let mut work = core.take_background_work();
         // Only an offloaded node lends its state machine to jobs.
-        if work.is_none() && core.host.slot.allows_lending() {
+        if work.is_none() && core.state_machine_host.slot.allows_lending() {
             work = core.lend_state_machine();
         }
         work.map(|work| Job::Background(BackgroundJob::new(self.core.cx.config.id, work)))
@@ -93,6 +93,6 @@ impl<S: StateMachine> Node<S> {
     /// Calling this method has no effect until the driver passes the input to the node.
     #[must_use]
     pub fn room_is_back(&self) -> Input {
-        compat::input::room_is_back(self.core.cx.config.id, self.core.cx.now)
+        compat::input::space_freed(self.core.cx.config.id, self.core.cx.now)
     }
 }

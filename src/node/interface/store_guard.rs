@@ -24,7 +24,7 @@ pub(crate) struct StoreGuard {
 
 impl StoreGuard {
     /// Performs an operation, unless the store has failed. An error or a panic of the operation is fatal to the store.
-    pub(crate) fn perform<T>(
+    pub(crate) fn run_unless_failed<T>(
         &self,
         operation: impl FnOnce() -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
@@ -47,7 +47,7 @@ impl StoreGuard {
     }
 
     /// Saves a snapshot with the detached saver.
-    pub(crate) fn save_detached(&self, snapshot: &Snapshot) -> Result<(), StorageError> {
+    pub(crate) fn save_with_detached_saver(&self, snapshot: &Snapshot) -> Result<(), StorageError> {
         self.with_saver_slot(|slot| {
             let Some(saver) = slot else { return Err(store_error("it is closed".to_owned())) };
             saver.save(snapshot)
@@ -75,9 +75,9 @@ impl StoreGuard {
     }
 
     /// Waits for a save in progress, and closes the store.
-    pub(crate) fn finish(&self, storage: &mut dyn Storage) {
+    pub(crate) fn close_store(&self, storage: &mut dyn Storage) {
         drop(lock(&self.saver).take());
-        if let Err(error) = self.perform(|| storage.finish()) {
+        if let Err(error) = self.run_unless_failed(|| storage.finish()) {
             tracing::warn!("the store was not closed cleanly: {error}");
         }
         // The driver may still have queued reads, which must not reach the closed store.

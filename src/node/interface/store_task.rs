@@ -71,10 +71,10 @@ impl StoreTask {
         let store_guard = &self.receipt.issuer.store_guard;
         let result = self.receipt.while_running(|| {
             if matches!(self.operation, StoreOperation::Finish) {
-                store_guard.finish(storage);
+                store_guard.close_store(storage);
                 return Ok(None);
             }
-            store_guard.perform(|| {
+            store_guard.run_unless_failed(|| {
                 // Only the first task takes the snapshot saver from the store. Later ones learn whether there is one.
                 task_report.has_saver = store_guard.detach_saver(storage);
                 self.call_store(storage, &mut task_report)
@@ -108,7 +108,7 @@ impl StoreTask {
                 Err(error) => Input::ReadFailed { id: *id, reason: error.to_string() },
             }),
             StoreOperation::Save(snapshot) if task_report.has_saver => {
-                Some(save_result_to_input(issuer.store_guard.save_detached(snapshot)))
+                Some(save_result_to_input(issuer.store_guard.save_with_detached_saver(snapshot)))
             }
             StoreOperation::Save(snapshot) => Some(save_result_to_input(storage.save(snapshot))),
             StoreOperation::Upkeep(upkeep) => {
@@ -120,7 +120,7 @@ impl StoreTask {
                 let has_free_space = storage.regains_room();
                 // The time only goes into an ID that the node ignores, so any value will do.
                 let any_time = Instant::ORIGIN;
-                has_free_space.then(|| compat::input::room_is_back(issuer.node, any_time))
+                has_free_space.then(|| compat::input::space_freed(issuer.node, any_time))
             }
             StoreOperation::Tidy => {
                 let has_more_work = storage.tidy()?;

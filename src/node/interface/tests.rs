@@ -433,7 +433,7 @@ fn request_with_a_reserved_id_is_forbidden() {
 #[test]
 fn panic_of_a_snapshot_job_is_its_result() {
     let work = JobWork::BuildSnapshot(Frozen::new(|| -> Bytes { panic!("out of bounds") }));
-    let job = NodeJob { work, receipt: Watchdog::new(id(1), BTreeSet::new()).issue(WorkKind::Job) };
+    let job = NodeJob { work, receipt: Watchdog::new(id(1), BTreeSet::new()).issue_receipt(WorkKind::Job) };
     let result = format!("{:?}", job.run());
     assert!(result.contains("SnapshotFailed") && result.contains("out of bounds"), "{result}");
 }
@@ -583,15 +583,15 @@ fn work_without_a_result_is_reported_once_after_half_a_minute() {
 #[test]
 fn slow_work_is_no_violation() {
     let mut watchdog = Watchdog::new(id(1), BTreeSet::new());
-    let running = watchdog.issue(WorkKind::Job);
-    let _queued = watchdog.issue(WorkKind::Job);
+    let running = watchdog.issue_receipt(WorkKind::Job);
+    let _queued = watchdog.issue_receipt(WorkKind::Job);
     running.while_running(|| {
         for _ in 0..10 {
             watchdog.on_wall_clock_requested();
             watchdog.on_wall_clock_reported();
         }
     });
-    assert_eq!(watchdog.poll(), None);
+    assert_eq!(watchdog.poll_violation(), None);
 }
 
 #[test]

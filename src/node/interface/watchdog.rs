@@ -28,7 +28,7 @@ enum Duty {
     /// Give each pending request a unique ID outside the reserved range.
     RequestIds,
     /// Run the store tasks in the order in which the node has issued them.
-    OrderOfTasks,
+    TaskOrder,
     /// Pass every result to the node that has asked for it.
     Results,
 }
@@ -39,7 +39,7 @@ impl Duty {
         match self {
             Duty::DialedConnections => 4,
             Duty::RequestIds => 6,
-            Duty::OrderOfTasks => 8,
+            Duty::TaskOrder => 8,
             Duty::Results => 9,
         }
     }
@@ -48,7 +48,7 @@ impl Duty {
 /// A task or a job without a result.
 #[derive(Debug)]
 struct OutstandingWork {
-    number: u64,
+    receipt_number: u64,
     kind: WorkKind,
     /// Number of consecutive checks at which the driver was running no work of this kind.
     idle_check_count: u8,
@@ -87,15 +87,19 @@ impl Watchdog {
         }
     }
 
-    pub(super) fn poll(&mut self) -> Option<Event> {
+    pub(super) fn poll_violation(&mut self) -> Option<Event> {
         self.violation_events.pop_front()
     }
 
     /// Returns the receipt for a new task or job.
-    pub(super) fn issue(&mut self, kind: WorkKind) -> Receipt {
+    pub(super) fn issue_receipt(&mut self, kind: WorkKind) -> Receipt {
         self.last_receipt_number += 1;
         let number = self.last_receipt_number;
-        self.outstanding_work.push_back(OutstandingWork { number, kind, idle_check_count: 0 });
+        self.outstanding_work.push_back(OutstandingWork {
+            receipt_number: number,
+            kind,
+            idle_check_count: 0,
+        });
         Receipt { issuer: Arc::clone(&self.issuer), number, kind, task_report: TaskReport::default() }
     }
 
@@ -117,13 +121,14 @@ impl Watchdog {
             );
             return false;
         }
-        if let Ok(position) = self.outstanding_work.binary_search_by_key(&receipt.number, |work| work.number)
+        if let Ok(position) =
+            self.outstanding_work.binary_search_by_key(&receipt.number, |work| work.receipt_number)
         {
             self.outstanding_work.remove(position);
         }
         if receipt.task_report.is_out_of_order {
             self.report_violation(
-                Duty::OrderOfTasks,
+                Duty::TaskOrder,
                 "it has run a task of the store before an earlier one".to_owned(),
             );
         }
@@ -166,7 +171,7 @@ impl Watchdog {
     }
 
     /// Checks that the node has dialed an address for which the driver reports a link state.
-    pub(super) fn check_link(&mut self, name: &PeerName) {
+    pub(super) fn check_was_dialed(&mut self, name: &PeerName) {
         if !self.dialed_addresses.contains(name) {
             self.report_violation(
                 Duty::DialedConnections,

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::changes::MemberTracker;
 use crate::base::time::Instant;
 use crate::node::context::Context;
-use crate::node::partitions::heartbeat::has_left_partitions;
+use crate::node::partitions::heartbeat::is_partition_handover_over;
 use crate::node::parts::Part;
 use crate::node::requests::proposals::Proposals;
 use crate::raft;
@@ -43,12 +43,14 @@ impl Leaving {
         member_tracker: &MemberTracker,
     ) {
         let Some(leaving_since) = self.since else { return };
-        let is_done_with_partitions = has_left_partitions(cx) || cx.now >= leaving_since + PARTITIONS_TIMEOUT;
+        let is_done_with_partitions =
+            is_partition_handover_over(cx) || cx.now >= leaving_since + PARTITIONS_TIMEOUT;
         if !is_done_with_partitions {
             return;
         }
         let closed_at = *self.closed_at.get_or_insert(cx.now);
-        let is_done_with_commands = proposals.in_flight() == 0 || cx.now >= closed_at + COMMANDS_TIMEOUT;
+        let is_done_with_commands =
+            proposals.in_flight_count() == 0 || cx.now >= closed_at + COMMANDS_TIMEOUT;
         if is_done_with_commands
             && cx.is_leader()
             && let Some(successor) = member_tracker.best_successor(cx)

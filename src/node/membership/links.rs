@@ -82,7 +82,7 @@ enum SeedDialing {
 
 impl Links {
     /// Creates the links to the configured addresses, which the driver dials by itself.
-    pub(in crate::node) fn start(seeds: &BTreeSet<PeerName>) -> Links {
+    pub(in crate::node) fn new(seeds: &BTreeSet<PeerName>) -> Links {
         Links {
             seed_dialing: SeedDialing::Needed,
             by_address: seeds.iter().map(|address| (address.clone(), unconnected_link())).collect(),
@@ -94,7 +94,7 @@ impl Links {
     }
 
     /// Returns an address at which `node` has answered, even if that link is down now.
-    pub(in crate::node) fn last_address_of(&self, node: NodeId) -> Option<&PeerName> {
+    pub(in crate::node) fn last_known_address_of(&self, node: NodeId) -> Option<&PeerName> {
         let addresses =
             self.by_address.iter().filter(|(_, link)| link.node == Some(node)).map(|(address, _)| address);
         // `false` sorts first, so this prefers a link within this cluster, and then one that is up.
@@ -106,12 +106,12 @@ impl Links {
 
     /// Returns the first address at which `node` is connected.
     pub(in crate::node) fn connected_address_of(&self, node: NodeId) -> Option<&PeerName> {
-        self.addresses_in_cluster(node).next()
+        self.connected_addresses_of(node).next()
     }
 
     /// Returns all addresses at which `node` is connected, which excludes links to other clusters.
-    pub(in crate::node) fn addresses_in_cluster(&self, node: NodeId) -> impl Iterator<Item = &PeerName> {
-        self.addresses_in_any_cluster(node).filter(|address| !self.leads_to_other_cluster(address))
+    pub(in crate::node) fn connected_addresses_of(&self, node: NodeId) -> impl Iterator<Item = &PeerName> {
+        self.up_addresses_of(node).filter(|address| !self.leads_to_other_cluster(address))
     }
 
     pub(in crate::node) fn is_connected_at(&self, address: &PeerName, node: NodeId) -> bool {
@@ -119,7 +119,7 @@ impl Links {
     }
 
     /// Returns the addresses of all links that are up and lead to this ID, including links to other clusters.
-    pub(in crate::node) fn addresses_in_any_cluster(&self, node: NodeId) -> impl Iterator<Item = &PeerName> {
+    pub(in crate::node) fn up_addresses_of(&self, node: NodeId) -> impl Iterator<Item = &PeerName> {
         self.by_address
             .iter()
             .filter(move |(_, link)| link.state == LinkState::Up { node })
@@ -150,7 +150,7 @@ impl Links {
 
     /// Returns whether `node` has answered at some link, but is not connected now.
     pub(in crate::node) fn has_lost_connection_to(&self, node: NodeId) -> bool {
-        self.last_address_of(node).is_some() && !self.is_connected(node)
+        self.last_known_address_of(node).is_some() && !self.is_connected(node)
     }
 
     /// Postpones the expiry of a temporary peer that is still needed.
@@ -252,7 +252,11 @@ impl Links {
     }
 
     /// Closes and redials the misdirected links that are due, so that their names are resolved again. Returns whether there were any.
-    pub(in crate::node) fn redial(&mut self, now: Instant, outputs: &mut VecDeque<Output>) -> bool {
+    pub(in crate::node) fn redial_misdirected(
+        &mut self,
+        now: Instant,
+        outputs: &mut VecDeque<Output>,
+    ) -> bool {
         let due_addresses: Vec<PeerName> = self
             .redial_times
             .extract_if(.., |_, redial_at| *redial_at <= now)
@@ -341,7 +345,7 @@ impl Links {
     }
 
     /// Removes the temporary peers and the seeds that have expired. Returns whether there were any.
-    pub(in crate::node) fn expire(&mut self, now: Instant) -> bool {
+    pub(in crate::node) fn remove_expired(&mut self, now: Instant) -> bool {
         let previous_peer_count = self.temporary_peers.len();
         let previous_seed_dialing = self.seed_dialing;
         self.temporary_peers.retain(|_, peer| peer.expires_at > now);

@@ -97,7 +97,7 @@ impl ReplicaHost {
     }
 
     /// Accepts no records until this many bytes are deleted, or the store has free space again.
-    pub(in crate::node) fn handle_full(&mut self, missing_bytes: u64) {
+    pub(in crate::node) fn handle_disk_full(&mut self, missing_bytes: u64) {
         self.bytes_to_delete = Some(missing_bytes);
         if let Some(replicas) = &mut self.replicas {
             replicas.set_disk_full(true);
@@ -105,7 +105,7 @@ impl ReplicaHost {
     }
 
     /// Checks whether enough was deleted from a full disk, so that a snapshot frees the space.
-    pub(in crate::node) fn waits_for_snapshot(&self) -> bool {
+    pub(in crate::node) fn needs_snapshot_to_free_space(&self) -> bool {
         self.bytes_to_delete == Some(0)
     }
 
@@ -142,7 +142,7 @@ impl ReplicaHost {
     }
 
     /// Marks the local partitions that a change of the metadata affects.
-    fn record_change(&mut self, cx: &Context, delta: &Delta) {
+    fn mark_affected_partitions(&mut self, cx: &Context, delta: &Delta) {
         let own_id = cx.config.id;
         let metadata = cx.cluster_state.metadata();
         let changed_partitions = &mut self.changed_partitions;
@@ -176,7 +176,11 @@ impl ReplicaHost {
     }
 
     /// Carries out the outputs of the replicas. Returns whether the Raft log may have new entries.
-    pub(in crate::node) fn drain(&mut self, cx: &mut Context, controller_host: &ControllerHost) -> bool {
+    pub(in crate::node) fn drain_outputs(
+        &mut self,
+        cx: &mut Context,
+        controller_host: &ControllerHost,
+    ) -> bool {
         let ReplicaHost { replicas: Some(replicas), replicas_in_turn, .. } = self else {
             return false;
         };
@@ -248,7 +252,7 @@ impl ReplicaHost {
                 return false;
             }
         }
-        deleted_bytes > 0 || self.waits_for_snapshot()
+        deleted_bytes > 0 || self.needs_snapshot_to_free_space()
     }
 
     /// Passes the changed metadata to the replicas. After this process has registered with a new epoch, they start over.
@@ -391,7 +395,7 @@ impl Part for ReplicaHost {
             return;
         }
         for delta in &applied_command.deltas {
-            self.record_change(cx, delta);
+            self.mark_affected_partitions(cx, delta);
         }
         if let Command::AlterPartitions(alterations) = &applied_command.command
             && let Ok(Outcome::Each(results)) = &applied_command.answer
@@ -458,7 +462,7 @@ fn propose_alterations(
 ) -> bool {
     let own_id = cx.config.id;
     match cx.leader() {
-        Some(leader) if leader == own_id => controller_host.handle_alterations(cx, own_id, alterations),
+        Some(leader) if leader == own_id => controller_host.propose_isr_changes(cx, own_id, alterations),
         Some(leader) => cx.send_to(leader, PeerMessage::Alterations(alterations)),
         None => return false,
     }

@@ -59,7 +59,7 @@ impl DiskSpace {
     }
 
     /// Begins a measurement if one is due.
-    pub(in crate::node) fn advance(&mut self, replicas: &Replicas) {
+    pub(in crate::node) fn begin_measurement_if_due(&mut self, replicas: &Replicas) {
         let position = replicas.total_written_bytes();
         let is_due = position >= self.next_measurement_position || self.is_query_waiting;
         if self.is_measuring() || !is_due {
@@ -80,7 +80,7 @@ impl DiskSpace {
 
     /// Handles the result of the measurement, which is `None` if the store has declined it. Returns the position up to which
     /// the replicas may write, or `None` if that is unknown.
-    pub(in crate::node) fn handle_result(&mut self, space: Option<&Space>) -> Option<u64> {
+    pub(in crate::node) fn handle_measurement(&mut self, space: Option<&Space>) -> Option<u64> {
         let Measurement { start_position, is_for_query } =
             self.running_measurement.take().unwrap_or_default();
         if is_for_query {

@@ -8,7 +8,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::state::State;
+use super::state::NodeParts;
 use crate::base::id::NodeId;
 use crate::base::time::Instant;
 use crate::node::context::Context;
@@ -24,7 +24,7 @@ pub struct Image {
     /// The context, with an image in place of Raft, and `()` in place of the jobs, which cannot be serialized.
     cx: Context<raft::Image, ()>,
     /// The parts of the node.
-    state: State,
+    state: NodeParts,
 }
 
 impl<S> Node<S> {
@@ -39,7 +39,7 @@ impl<S> Node<S> {
         if !is_drained || core.halted.is_some() {
             return None;
         }
-        Image::capture(&core.cx, &core.state)
+        Image::capture(&core.cx, &core.parts)
     }
 }
 
@@ -47,7 +47,7 @@ impl Image {
     /// Returns `None` if Raft has outputs that were not polled yet.
     ///
     /// Unlike its caller, this is not generic, so the code that clones the parts is compiled only once.
-    fn capture(cx: &Context, state: &State) -> Option<Image> {
+    fn capture(cx: &Context, state: &NodeParts) -> Option<Image> {
         let raft_image = match &cx.raft {
             Some(raft) => Some(raft.image()?),
             // The node has not joined a cluster yet.
@@ -66,10 +66,10 @@ impl Image {
     #[must_use]
     pub fn restore<S>(self, state_machine: S) -> Node<S> {
         let (cx, state) = self.into_context_and_state();
-        Node::from_context_and_state(cx, state, state_machine)
+        Node::from_parts(cx, state, state_machine)
     }
 
-    fn into_context_and_state(self) -> (Context, State) {
+    fn into_context_and_state(self) -> (Context, NodeParts) {
         let Image { mut cx, state } = self;
         let raft = cx.raft.take().map(|raft_image| raft_image.restore(&cx.config.timing, cx.config.flow));
         (cx.copy_with_raft(raft), state)

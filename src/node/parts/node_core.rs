@@ -5,14 +5,14 @@
 
 use core::time::Duration;
 
-use super::state::State;
+use super::state::NodeParts;
 use crate::base::machine::Machine;
 use crate::base::time::Instant;
 use crate::node::api::start_options::StartOptions;
 use crate::node::api::{Event, Halt, Output, Rejection};
 use crate::node::context::Context;
 use crate::node::context::work::Work;
-use crate::node::executor::host::Host;
+use crate::node::executor::host::StateMachineHost;
 use crate::node::executor::slot::Slot;
 use crate::node::protocol::{Incoming, LocalInput};
 use crate::partition::ring::VIRTUAL_NODES;
@@ -26,7 +26,7 @@ pub(in crate::node) struct CoreWith<T: ?Sized> {
     /// What all parts share, such as the protocols, the time and the outputs.
     pub(in crate::node) cx: Context,
     /// The components with a state of their own, such as proposals, reads and snapshots.
-    pub(in crate::node) state: State,
+    pub(in crate::node) parts: NodeParts,
     /// Why the node has halted, or `None` while it runs.
     pub(in crate::node) halted: Option<Halt>,
     /// Election timeout after the bootstrap, if a test cluster has shortened it. An [`Image`](super::image::Image) omits it.
@@ -34,7 +34,7 @@ pub(in crate::node) struct CoreWith<T: ?Sized> {
     /// The state machine, and the code that calls it.
     ///
     /// As the last field, it lets a reference coerce to a [`Core`]. A box would need `S: 'static`, and lose `Send`.
-    pub(in crate::node) host: Host<T>,
+    pub(in crate::node) state_machine_host: StateMachineHost<T>,
 }
 
 impl Core<'_> {
@@ -44,9 +44,9 @@ impl Core<'_> {
             self.cx.expected_lineage = options.lineage;
         }
         if let Some(bytes_per_second) = options.scrub_rate {
-            self.state.repair.set_scrub_rate(self.cx.now, bytes_per_second);
+            self.parts.repair.set_scrub_rate(self.cx.now, bytes_per_second);
         }
-        self.state.leadership.priority = options.priority;
+        self.parts.leadership.priority = options.priority;
         // In both fields, `None` stands for the default number of virtual nodes on the hash ring.
         let is_default_ring = options.virtual_nodes == Some(VIRTUAL_NODES);
         self.cx.virtual_nodes = if is_default_ring { None } else { options.virtual_nodes };
@@ -61,11 +61,12 @@ impl Core<'_> {
         if let Some(swim) = self.cx.swim.as_deref() {
             swim.assert_invariants();
         }
-        if let Some(replicas) = &self.state.replica_host.replicas {
+        if let Some(replicas) = &self.parts.replica_host.replicas {
             replicas.assert_invariants();
         }
         // Changes of the access policy have a limit of their own, so they are not counted.
-        let in_flight = self.state.proposals.in_flight().saturating_sub(self.cx.access.in_flight());
+        let in_flight =
+            self.parts.proposals.in_flight_count().saturating_sub(self.cx.access.unapplied_count());
         // One membership change may exceed the limit within a batch of inputs, because it counts only once it is appended.
         let in_flight_max = self.cx.config.limits.proposals_max.saturating_add(1);
         assert!(in_flight <= in_flight_max, "{in_flight} proposals are under way");
@@ -73,9 +74,9 @@ impl Core<'_> {
 
     /// Halts the node. Commands in flight receive the reply that their outcome is unknown.
     pub(in crate::node) fn halt(&mut self, reason: Halt) {
-        self.state.for_each_part(|part| part.handle_not_leading(&mut self.cx));
-        self.state.for_each_part(|part| part.handle_leader_lost(&mut self.cx));
-        self.state.for_each_part(|part| part.handle_halt(&mut self.cx));
+        self.parts.for_each_part(|part| part.handle_not_leading(&mut self.cx));
+        self.parts.for_each_part(|part| part.handle_leader_lost(&mut self.cx));
+        self.parts.for_each_part(|part| part.handle_halt(&mut self.cx));
         self.reject_all_read_only_calls();
         self.flush_replies_on_halt();
         self.halted = Some(reason);
@@ -96,7 +97,7 @@ impl Core<'_> {
             self.cx.now
         );
         // A timer that fires very late shows formation, the bootstrap protocol, that the process was paused.
-        if self.cx.formation.watches_for_pauses()
+        if self.cx.formation.would_pause_restart_wait()
             && let Some(deadline) = self.next_deadline()
         {
             // The lateness up to `cx.now`, the time of the previous call, has been reported already.
@@ -109,7 +110,7 @@ impl Core<'_> {
     /// Begins a *turn*: the work for one input or timeout. This resets the budgets that limit the work per turn.
     fn begin_turn(&mut self) {
         self.cx.replies.begin_turn();
-        self.state.for_each_part(|part| part.begin_turn(&mut self.cx));
+        self.parts.for_each_part(|part| part.begin_turn(&mut self.cx));
         if let Some(raft) = &mut self.cx.raft {
             raft.reset_apply_work();
         }
@@ -144,7 +145,7 @@ impl Core<'_> {
             Incoming::JobDone(result) => self.handle_job_result(result),
         }
         self.route_soft_state(soft_state_before);
-        self.state.leaving.advance(&mut self.cx, &self.state.proposals, &self.state.member_tracker);
+        self.parts.leaving.advance(&mut self.cx, &self.parts.proposals, &self.parts.member_tracker);
     }
 
     /// Handles a timeout: first in the protocols, then in each part, and then does the work that involves several parts.
@@ -156,12 +157,12 @@ impl Core<'_> {
         self.begin_turn();
         self.cx.formation.handle_timeout(now);
         let soft_state_before = self.cx.soft_state();
-        let may_campaign = !self.cx.lacks_state && !self.state.leadership.should_defer_campaign(&self.cx);
+        let may_campaign = !self.cx.lacks_state && !self.parts.leadership.should_defer_campaign(&self.cx);
         if let Some(raft) = &mut self.cx.raft {
             raft.advance_clock(now, may_campaign);
         }
         self.route_soft_state(soft_state_before);
-        self.state.for_each_part(|part| part.handle_timeout(&mut self.cx));
+        self.parts.for_each_part(|part| part.handle_timeout(&mut self.cx));
         self.reject_overdue_read_only_calls();
         self.send_disk_queries();
         self.review_leadership();
@@ -169,19 +170,19 @@ impl Core<'_> {
         if self.halted.is_some() {
             return;
         }
-        if let Some(replicas) = &self.state.replica_host.replicas {
+        if let Some(replicas) = &self.parts.replica_host.replicas {
             let copied_bytes = replicas.total_catch_up_bytes();
-            self.state.readiness.track_copy_progress(&self.cx, copied_bytes);
+            self.parts.readiness.track_copy_progress(&self.cx, copied_bytes);
         }
-        if self.state.diagnosis.is_review_due(&self.cx) {
+        if self.parts.diagnosis.is_review_due(&self.cx) {
             let readiness = self.readiness();
             let other_problems =
-                [self.state.lineages.problem(&self.cx), self.state.member_tracker.problem(&self.cx)];
-            self.state.diagnosis.review(&mut self.cx, readiness, other_problems.into_iter().flatten());
+                [self.parts.lineages.problem(&self.cx), self.parts.member_tracker.problem(&self.cx)];
+            self.parts.diagnosis.review(&mut self.cx, readiness, other_problems.into_iter().flatten());
         }
         self.begin_snapshot_if_due();
-        self.state.repair.advance(&mut self.cx, self.state.replica_host.replicas.as_deref());
-        self.state.leaving.advance(&mut self.cx, &self.state.proposals, &self.state.member_tracker);
+        self.parts.repair.advance(&mut self.cx, self.parts.replica_host.replicas.as_deref());
+        self.parts.leaving.advance(&mut self.cx, &self.parts.proposals, &self.parts.member_tracker);
     }
 
     pub(in crate::node) fn next_output(&mut self) -> Option<Output> {
@@ -193,7 +194,7 @@ impl Core<'_> {
         }
         // Each of the three stages runs only if the earlier ones have produced no output.
         if self.may_produce_more() {
-            self.route();
+            self.do_pending_work();
         }
         if self.may_produce_more() {
             // A waiting query is *released* when the change that it has waited for happens. It must then run again.
@@ -201,7 +202,7 @@ impl Core<'_> {
             self.answer_queued_reads();
         }
         if self.may_produce_more() && self.cx.driver.runs_executor {
-            self.schedule_task();
+            self.schedule_executor_task();
         }
         self.cx.outputs.pop_front()
     }
@@ -216,10 +217,10 @@ impl Core<'_> {
         self.cx.driver.runs_jobs = true;
         self.cx
             .jobs
-            .background
+            .waiting_background_jobs
             .pop_front()
-            .or_else(|| self.state.metadata_cache.take_job(&self.cx, &self.state.metadata_watchers))
-            .or_else(|| self.state.controller_host.take_search(&self.cx))
+            .or_else(|| self.parts.metadata_cache.take_encoding_job(&self.cx, &self.parts.metadata_watchers))
+            .or_else(|| self.parts.controller_host.take_repair_search(&self.cx))
     }
 
     pub(in crate::node) fn next_deadline(&self) -> Option<Instant> {
@@ -227,11 +228,11 @@ impl Core<'_> {
             return None;
         }
         let has_queued_replies = self.cx.replies.waiting_count() > 0;
-        if has_queued_replies || self.state.replica_host.has_more_work() || self.may_repeat_query() {
+        if has_queued_replies || self.parts.replica_host.has_more_work() || self.may_repeat_query() {
             return Some(self.cx.now);
         }
         let raft_deadline = self.cx.raft.as_ref().and_then(Raft::deadline);
-        [self.cx.formation.deadline(), raft_deadline, self.state.deadline(&self.cx)]
+        [self.cx.formation.deadline(), raft_deadline, self.parts.deadline(&self.cx)]
             .into_iter()
             .flatten()
             .min()

@@ -47,7 +47,7 @@ use crate::raft::Entry;
 
 /// State of all parts.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(in crate::node) struct State {
+pub(in crate::node) struct NodeParts {
     /// The cluster time, which leaders write into the log.
     pub(in crate::node) time_keeper: TimeKeeper,
     pub(in crate::node) proposals: Proposals,
@@ -129,7 +129,7 @@ macro_rules! for_each_part {
     }};
 }
 
-impl State {
+impl NodeParts {
     /// Starts the parts with what an earlier process has left on the disk.
     ///
     /// `logs` describes the partition logs, without their records, and the free space. `entries` is the Raft log. `rules` has the
@@ -140,18 +140,18 @@ impl State {
         entries: &[Entry],
         rules: Rules,
         now: Instant,
-    ) -> State {
+    ) -> NodeParts {
         let space_for_records = logs.room();
-        State {
+        NodeParts {
             time_keeper: TimeKeeper::start(now),
-            lease_timer: LeaseTimer::start(&rules),
+            lease_timer: LeaseTimer::new(&rules),
             verdict: Verdict::new(&rules),
-            binary_versions: BinaryVersions::start(rules),
+            binary_versions: BinaryVersions::new(rules),
             snapshots: Snapshots::start(space_for_records, entries)
                 .with_free_log_bytes(logs.space_for_entries),
             replica_host: ReplicaHost::start(config, logs),
             repair: Repair::start(logs, now),
-            ..State::default()
+            ..NodeParts::default()
         }
     }
 

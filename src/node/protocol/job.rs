@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::application::state_machine::stored::{DatabaseReader, Round};
+use crate::application::state_machine::stored::{DatabaseReader, MaintenanceResult};
 use crate::base::id::NodeId;
 use crate::base::time::Instant;
 use crate::node::backup::data::ExportResult;
@@ -24,7 +24,7 @@ pub(crate) enum JobResult {
     /// An *audit*, which hashes a large state in the background, has ended. `None` if the state could not be read back.
     Audited(Option<StateDigest>),
     /// A round of maintenance on the state machine's database has ended.
-    DatabaseMaintained(Option<Box<Round>>),
+    DatabaseMaintained(Option<Box<MaintenanceResult>>),
     /// An audit or a state transfer could not read the database.
     DatabaseUnreadable { reader: DatabaseReader, reason: String },
     /// A chunk of the database was read for another node. It is empty if this node cannot supply it.

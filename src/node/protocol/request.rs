@@ -41,7 +41,7 @@ pub(crate) enum RemoteRequest {
     },
     ChangeMembers(Vec<Step>),
     /// Transfer the leadership. If `to` is `None`, the leader chooses its successor.
-    HandOver {
+    TransferLeadership {
         to: Option<NodeId>,
     },
     Metadata,
@@ -62,7 +62,7 @@ pub(crate) enum RemoteRequest {
         node: NodeId,
     },
     /// Write the flight recording to a file.
-    WriteFlight,
+    WriteFlightRecording,
     Node(NodeRequest),
     /// A request that only a later release can decode.
     Unknown,
@@ -80,7 +80,7 @@ pub(crate) enum Direction {
 /// The class of a request in the driver's metrics.
 #[cfg(feature = "driver-core")]
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Purpose {
+pub(crate) enum RequestClass {
     Command,
     /// A linearizable query.
     Read,
@@ -106,9 +106,9 @@ pub(crate) enum NodeRequest {
     /// A request about the export with this ID, which reads the state for a backup.
     Export(u64, ExportRequest),
     /// Limit the scrub to this many bytes per second.
-    ScrubRate(u64),
+    SetScrubRate(u64),
     /// Set this node's priority in the choice of a leader.
-    Priority(u8),
+    SetPriority(u8),
     /// Return the access policy, with a linearizable read.
     Policy,
     /// Change the access policy. The reply is [`Reply::Done`](crate::node::Reply::Done), or [`NodeReply::PolicyError`].
@@ -117,9 +117,9 @@ pub(crate) enum NodeRequest {
     EndSessions(Termination),
     Access(AccessQuery),
     /// Return the partition reassignments of the controller.
-    Moves,
+    ListMoves,
     /// Change the replication factor of a topic. The reply is [`Reply::Done`](crate::node::Reply::Done), or the refusal of a metadata command.
-    SetFactor(FactorChange),
+    SetReplicationFactor(FactorChange),
     /// Return the size of the hash ring in virtual nodes, with a linearizable read.
     VirtualNodes,
 }
@@ -200,7 +200,7 @@ impl RemoteRequest {
                 request,
                 NodeRequest::ChangePolicy(_)
                     | NodeRequest::EndSessions(_)
-                    | NodeRequest::SetFactor(_)
+                    | NodeRequest::SetReplicationFactor(_)
                     | NodeRequest::Enroll(
                         EnrollmentRequest::Change(_)
                             | EnrollmentRequest::Admit(_)
@@ -213,8 +213,8 @@ impl RemoteRequest {
             | RemoteRequest::Status
             | RemoteRequest::Entries { .. }
             | RemoteRequest::Members
-            | RemoteRequest::HandOver { .. }
-            | RemoteRequest::WriteFlight
+            | RemoteRequest::TransferLeadership { .. }
+            | RemoteRequest::WriteFlightRecording
             | RemoteRequest::Metadata
             | RemoteRequest::FollowMetadata { .. }
             | RemoteRequest::Explain { .. }

@@ -3,7 +3,7 @@
 //! [`marks`] are special entries at the end of the log. They record a planned recovery, or that the node is superseded.
 
 use super::marks;
-use super::replay::replay;
+use super::replay::replay_cluster_state;
 #[cfg(feature = "storage")]
 use crate::application::state_machine::StateMachine;
 use crate::base::id::{BootId, LogIndex, NodeId, PeerName, WriteId};
@@ -95,7 +95,7 @@ impl Durable {
     /// Returns the whole state of the cluster after all entries.
     pub(crate) fn cluster_state(&self) -> Result<ClusterState, StartError> {
         let snapshot = self.snapshot.as_ref().ok_or(StartError::SnapshotMissing)?;
-        Ok(replay(snapshot, &self.entries)?)
+        Ok(replay_cluster_state(snapshot, &self.entries)?)
     }
 
     /// Returns the address of a member after all entries, if the state is readable and has one.
@@ -171,7 +171,7 @@ impl Durable {
     pub(crate) fn restore_snapshot(&self, machine: &mut dyn StateMachine) -> Result<LogIndex, StartError> {
         let snapshot = self.snapshot.as_ref().ok_or(StartError::NoMember)?;
         let (cluster_state, machine_state) = ClusterState::restore(&snapshot.state)?;
-        machine.restore_as(cluster_state.version(), machine_state)?;
+        machine.restore_as(cluster_state.active_version(), machine_state)?;
         let last_position = self.entries.last().map_or(snapshot.at, |entry| entry.at);
         Ok(last_position.index)
     }

@@ -40,8 +40,8 @@ impl Durable {
     pub(crate) fn version_at(&self, index: LogIndex) -> Result<u16, StartError> {
         let entry_count = self.entries.partition_point(|entry| entry.at.index <= index);
         let snapshot = self.snapshot.as_ref().ok_or(StartError::SnapshotMissing)?;
-        let cluster_state = super::replay(snapshot, &self.entries[..entry_count])?;
-        Ok(cluster_state.version())
+        let cluster_state = super::replay_cluster_state(snapshot, &self.entries[..entry_count])?;
+        Ok(cluster_state.active_version())
     }
 }
 
@@ -70,7 +70,7 @@ fn import(
     apply_all(&mut cluster_state, &entries, machine)?;
     let last_position = entries.last().map_or(snapshot.at, |entry| entry.at);
     database
-        .assign_import_revision(last_position.index, cluster_state.version())
+        .assign_import_revision(last_position.index, cluster_state.active_version())
         .map_err(DatabaseError::from)?;
     let encode_snapshot = verified_snapshot_job(&cluster_state, calls::freeze(machine));
     let state = encode_snapshot()?;

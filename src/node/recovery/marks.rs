@@ -19,7 +19,7 @@ const RESUME_PREFIX: &[u8] = b"goes on at";
 /// This mark precedes the resume mark. Its payload says which partitions a node has restored from the backup of a cluster.
 pub(super) const COPIES_PREFIX: &[u8] = b"has copies";
 /// This mark precedes the resume mark. Its payload is a [`RecoveryOptions`], which describes the cluster's next generation.
-pub(super) const SUCCESSION_PREFIX: &[u8] = b"succeeds";
+pub(super) const OPTIONS_PREFIX: &[u8] = b"succeeds";
 /// This mark is the last entry of a node that a later generation has stopped. Its payload is a [`Superseded`].
 const SUPERSEDED_PREFIX: &[u8] = b"is superseded";
 
@@ -49,9 +49,9 @@ pub(super) fn decode_resume_index(entries: &[Entry]) -> Option<LogIndex> {
 }
 
 /// Returns the index of the last entry that is not a mark of a forced recovery.
-pub(super) fn last_unmarked_index(entries: &[Entry]) -> Option<LogIndex> {
+pub(super) fn last_index_before_marks(entries: &[Entry]) -> Option<LogIndex> {
     let is_mark = |entry: &Entry| {
-        [RESUME_PREFIX, COPIES_PREFIX, SUCCESSION_PREFIX]
+        [RESUME_PREFIX, COPIES_PREFIX, OPTIONS_PREFIX]
             .iter()
             .any(|prefix| payload_of(entry, prefix).is_some())
     };
@@ -69,8 +69,8 @@ pub(super) fn decode_superseded(entries: &[Entry]) -> Option<Superseded> {
 }
 
 /// Combines the successions of all recoveries that have been planned since the last start.
-pub(super) fn combined_succession(entries: &[Entry]) -> Option<RecoveryOptions> {
-    decode_all(entries, SUCCESSION_PREFIX).reduce(RecoveryOptions::merge)
+pub(super) fn merged_recovery_options(entries: &[Entry]) -> Option<RecoveryOptions> {
+    decode_all(entries, OPTIONS_PREFIX).reduce(RecoveryOptions::merge)
 }
 
 /// Returns the payload of an entry, if it is a mark with this prefix.

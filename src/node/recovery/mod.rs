@@ -40,7 +40,7 @@ mod replay;
 use bytes::Bytes;
 
 pub use self::durable::Durable;
-use self::replay::{adopt_copies, commands, replay};
+use self::replay::{adopt_restored_copies, commands, replay_cluster_state};
 use super::context::Context;
 use super::executor::calls::{self, RestoreFailure};
 use super::snapshots::read_back::verified_snapshot_job;
@@ -68,7 +68,7 @@ use crate::raft::{BIRTH, Content, Entry, HardState, Membership, Position, Recove
 /// Upper limit on the elections per second in a cluster, on average over its life.
 const TERMS_PER_SECOND_MAX: u64 = 1 << 10;
 /// Upper limit on the starts per second of a node, on average over its life.
-const STARTS_PER_SECOND: u64 = 1;
+const STARTS_PER_SECOND_MAX: u64 = 1;
 
 /// A plan to restart a cluster from one surviving node, after the permanent loss of a quorum.
 ///
@@ -129,7 +129,7 @@ impl Durable {
     #[doc(alias("force_recovery", "force_new_cluster"))]
     pub fn survive_at(&self, node: NodeId, wall_clock: WallSeconds) -> Result<ForcedRecovery, StartError> {
         let new_cluster_id = None;
-        self.survive_from(node, node, wall_clock, Origin::Recovery, new_cluster_id)
+        self.plan_forced_recovery(node, node, wall_clock, Origin::Recovery, new_cluster_id)
     }
 
     /// Plans a forced recovery like [`survive_at`](Durable::survive_at), which turns a copy of a node into an independent
@@ -148,14 +148,14 @@ impl Durable {
         seed: Seed,
     ) -> Result<ForcedRecovery, StartError> {
         let new_cluster_id = Some(random_cluster_id(seed));
-        self.survive_from(node, node, wall_clock, Origin::Restore, new_cluster_id)
+        self.plan_forced_recovery(node, node, wall_clock, Origin::Restore, new_cluster_id)
     }
 
     /// Plans a forced recovery that makes `node` the only voter. This state was written by `source`, which differs from `node` if
     /// a backup of another member is restored.
     ///
     /// `origin` says how the new generation came about. `new_cluster_id` is `Some` if the result is an independent cluster.
-    pub(crate) fn survive_from(
+    pub(crate) fn plan_forced_recovery(
         &self,
         source: NodeId,
         node: NodeId,
@@ -182,7 +182,7 @@ impl Durable {
             superseded.map(|superseded| superseded.by.generation()).unwrap_or_default();
         // The generation that has stopped this node may have leapt by a clock that was ahead of this one.
         let leap_past = |last_used: u64, per_second: u64| {
-            let superseding_start = superseding_generation.seconds().saturating_mul(per_second);
+            let superseding_start = superseding_generation.unix_seconds().saturating_mul(per_second);
             leap(last_used.max(superseding_start), wall_clock, per_second)
         };
         let term = Term::new(leap_past(self.hard_state.term.value(), TERMS_PER_SECOND_MAX));
@@ -195,7 +195,7 @@ impl Durable {
             after: superseding_generation,
             members: known_members.collect(),
         };
-        let options_mark = marks::encode(marks::SUCCESSION_PREFIX, &recovery_options);
+        let options_mark = marks::encode(marks::OPTIONS_PREFIX, &recovery_options);
         let resume_mark = marks::encode_resume_index(resume_index);
         let mut index = last_position.index;
         for mark in [options_mark, resume_mark] {
@@ -232,17 +232,17 @@ impl Durable {
         if has_boot_id {
             return Ok(None);
         }
-        let cluster_state = replay(snapshot, &self.entries)?;
+        let cluster_state = replay_cluster_state(snapshot, &self.entries)?;
         let registered_boot =
             cluster_state.metadata().node(node).map_or(BootId::default(), |node_record| node_record.boot);
-        Ok(Some(BootId::new(leap(registered_boot.value(), wall_clock, STARTS_PER_SECOND))))
+        Ok(Some(BootId::new(leap(registered_boot.value(), wall_clock, STARTS_PER_SECOND_MAX))))
     }
 }
 
 impl ForcedRecovery {
     /// Records which partitions the node has restored from a backup, whether or not the metadata names it as their replica.
     #[cfg(feature = "storage")]
-    pub(crate) fn with_copies(mut self, copies: &Copies) -> ForcedRecovery {
+    pub(crate) fn with_restored_copies(mut self, copies: &Copies) -> ForcedRecovery {
         let resume_mark = self.batch.entries.pop().expect("a new plan ends with its marks");
         // The new mark takes the position of the resume mark, which must stay the last entry.
         let copies_mark = Entry::of_command(resume_mark.at, marks::encode(marks::COPIES_PREFIX, copies));
@@ -257,9 +257,9 @@ impl ForcedRecovery {
     #[must_use]
     pub fn lineage(&self, node: NodeId) -> Option<Lineage> {
         let entries = &self.batch.entries;
-        let mut cluster_state = replay(self.batch.snapshot.as_ref()?, entries).ok()?;
+        let mut cluster_state = replay_cluster_state(self.batch.snapshot.as_ref()?, entries).ok()?;
         let resume_index = marks::decode_resume_index(entries)?;
-        let recovery_options = marks::combined_succession(entries)?;
+        let recovery_options = marks::merged_recovery_options(entries)?;
         // The node draws the real nonce when it starts.
         let nonce = 0;
         cluster_state.begin_generation(resume_index, node, &recovery_options, nonce);
@@ -270,7 +270,7 @@ impl ForcedRecovery {
     #[must_use]
     pub fn policy(&self) -> Option<Policy> {
         let snapshot = self.batch.snapshot.as_ref()?;
-        let cluster_state = replay(snapshot, &self.batch.entries).ok()?;
+        let cluster_state = replay_cluster_state(snapshot, &self.batch.entries).ok()?;
         Some(cluster_state.policy().clone())
     }
 
@@ -282,7 +282,7 @@ impl ForcedRecovery {
     pub fn holdings(&self, node: NodeId) -> Result<Holdings, RestoreError> {
         let mut holdings = Holdings::default();
         let Some(snapshot) = &self.batch.snapshot else { return Ok(holdings) };
-        let cluster_state = replay(snapshot, &self.batch.entries)?;
+        let cluster_state = replay_cluster_state(snapshot, &self.batch.entries)?;
         for (_, topic) in cluster_state.metadata().topics() {
             for (number, partition) in (0..).zip(&topic.partitions) {
                 let partition_name = || (topic.spec.name.clone(), number);
@@ -303,7 +303,7 @@ impl ForcedRecovery {
 ///
 /// The node continues with the state of its whole log, at an index that no log has reached. The new state does
 /// not name the members that are gone.
-pub(super) fn complete(
+pub(super) fn complete_if_planned(
     cx: &mut Context,
     machine: &mut dyn StateMachine,
     rules: &Rules,
@@ -325,7 +325,7 @@ pub(super) fn complete(
     let mut cluster_state = restore_machine(&snapshot, machine)?;
     let database = cx.jobs.database.clone();
     let last_position = entries.last().map_or(snapshot.at, |entry| entry.at);
-    let last_index_before_marks = marks::last_unmarked_index(&entries).unwrap_or(snapshot.at.index);
+    let last_index_before_marks = marks::last_index_before_marks(&entries).unwrap_or(snapshot.at.index);
     if let Some(database) = &database
         && let Some(gap) =
             database.begin_recovery(last_index_before_marks, resume_index).map_err(DatabaseError::from)?
@@ -340,15 +340,16 @@ pub(super) fn complete(
             cx.emit_event(Event::DatabaseAdopted { rows: adopted_index, snapshot: snapshot.at.index });
         }
     }
-    adopt_copies(&mut cluster_state, &entries);
-    if let Some(recovery_options) = marks::combined_succession(&entries) {
+    adopt_restored_copies(&mut cluster_state, &entries);
+    if let Some(recovery_options) = marks::merged_recovery_options(&entries) {
         let random_bits = cx.seed.stream("generation", 0).draw();
         let nonce = saturating_u32(random_bits >> u32::BITS);
         cluster_state.begin_generation(resume_index, own_id, &recovery_options, nonce);
     }
-    let removal_result =
-        catch_panic(|| cluster_state.keep_only(resume_index, own_id, &cx.config.address, machine));
-    removal_result.map_err(|panic| apply_failure(resume_index, cluster_state.version(), panic))?;
+    let removal_result = catch_panic(|| {
+        cluster_state.finish_forced_recovery(resume_index, own_id, &cx.config.address, machine)
+    });
+    removal_result.map_err(|panic| apply_failure(resume_index, cluster_state.active_version(), panic))?;
     if let Some(database) = &database {
         database.sync().map_err(DatabaseError::from)?;
     }
@@ -394,18 +395,18 @@ fn adopt_database_rows(
 ) -> Result<Option<LogIndex>, StartError> {
     // Rows that are newer than the log may have the schema of a later version. An extra entry activates that version.
     if let Some(name) = rules.name()
-        && database.version() > cluster_state.version()
+        && database.head_version() > cluster_state.active_version()
     {
-        let later_rules = RulesInForce::new(name, database.version());
+        let later_rules = RulesInForce::new(name, database.head_version());
         rules.check(&later_rules)?;
-        let encoded_activation = ControlEntry::InForce(later_rules).seal(cluster_state.time());
+        let encoded_activation = ControlEntry::InForce(later_rules).encode_at(cluster_state.time());
         apply_all(cluster_state, &[Entry::of_command(last_position, encoded_activation)], machine)?;
     }
     // Such rows have also seen a later cluster time, which must stay monotonic.
-    cluster_state.advance_to(ClusterTime::at_or_after(database.time()));
+    cluster_state.advance_time_to(ClusterTime::at_or_after(database.head_time()));
     let context = state_machine::Context {
         time: cluster_state.time().elapsed(),
-        version: cluster_state.version(),
+        version: cluster_state.active_version(),
         ..state_machine::Context::new(resume_index, cluster_state.metadata().feature_level())
     };
     Ok(database.adopt_rows(&context).map_err(DatabaseError::from)?)
@@ -415,11 +416,11 @@ fn adopt_database_rows(
 fn restore_machine(snapshot: &Snapshot, machine: &mut dyn StateMachine) -> Result<ClusterState, StartError> {
     let (cluster_state, machine_state) = ClusterState::restore(&snapshot.state)?;
     let is_initial_snapshot = snapshot.at == BIRTH;
-    match calls::restore(machine, cluster_state.version(), machine_state, is_initial_snapshot) {
+    match calls::restore(machine, cluster_state.active_version(), machine_state, is_initial_snapshot) {
         Ok(()) => Ok(cluster_state),
         Err(RestoreFailure::Error(error)) => Err(StartError::Snapshot(error)),
-        Err(RestoreFailure::Panic(panic)) => {
-            let failure = apply_failure(snapshot.at.index, cluster_state.version(), panic);
+        Err(RestoreFailure::Fatal(panic)) => {
+            let failure = apply_failure(snapshot.at.index, cluster_state.active_version(), panic);
             Err(StateMachineFailure { is_restoring: true, ..failure }.into())
         }
     }
@@ -432,7 +433,7 @@ fn apply_all(
 ) -> Result<(), StateMachineFailure> {
     for (at, command) in commands(entries) {
         let apply_result = catch_panic(|| cluster_state.apply_to_dyn(at, command, machine));
-        apply_result.map_err(|panic| apply_failure(at.index, cluster_state.version(), panic))?;
+        apply_result.map_err(|panic| apply_failure(at.index, cluster_state.active_version(), panic))?;
     }
     Ok(())
 }

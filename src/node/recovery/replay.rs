@@ -8,17 +8,20 @@ use crate::cluster_state::ledger::ClusterState;
 use crate::raft::{Entry, Position, Snapshot};
 
 /// Returns the replicated cluster state after these entries. It does not depend on the answers of the state machine.
-pub(super) fn replay(snapshot: &Snapshot, entries: &[Entry]) -> Result<ClusterState, RestoreError> {
+pub(super) fn replay_cluster_state(
+    snapshot: &Snapshot,
+    entries: &[Entry],
+) -> Result<ClusterState, RestoreError> {
     let (mut cluster_state, _) = ClusterState::restore(&snapshot.state)?;
     for (at, command) in commands(entries) {
         cluster_state.apply(at, command, |_| Bytes::new());
     }
-    adopt_copies(&mut cluster_state, entries);
+    adopt_restored_copies(&mut cluster_state, entries);
     Ok(cluster_state)
 }
 
-/// Applies the entry of [`ForcedRecovery::with_copies`](super::ForcedRecovery::with_copies), if there is one. Only marks can follow it.
-pub(super) fn adopt_copies(cluster_state: &mut ClusterState, entries: &[Entry]) {
+/// Applies the entry of [`ForcedRecovery::with_restored_copies`](super::ForcedRecovery::with_restored_copies), if there is one. Only marks can follow it.
+pub(super) fn adopt_restored_copies(cluster_state: &mut ClusterState, entries: &[Entry]) {
     if let Some(copies) = marks::decode_all(entries, marks::COPIES_PREFIX).next() {
         cluster_state.adopt_copies(&copies);
     }

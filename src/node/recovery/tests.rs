@@ -243,7 +243,7 @@ fn recovery_that_an_earlier_release_has_planned_completes_without_a_succession()
     let mut batch = disk().survive_at(id(1), WALL).unwrap().batch;
     let resumption = batch.entries.pop().unwrap();
     batch.entries.last_mut().unwrap().content = resumption.content;
-    assert!(marks::combined_succession(&batch.entries).is_none());
+    assert!(marks::merged_recovery_options(&batch.entries).is_none());
     let resumes_at = marks::decode_resume_index(&batch.entries).unwrap();
     let node = start(after(disk(), batch));
     assert_eq!((node.core.cx.applied, node.state_machine().query(b"k")), (resumes_at, kv_value("v")));

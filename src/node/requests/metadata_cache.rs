@@ -68,7 +68,11 @@ impl MetadataCache {
     }
 
     /// Returns a background job that encodes the metadata, if a request waits for it and no other job is running.
-    pub(in crate::node) fn take_job(&mut self, cx: &Context, watchers: &MetadataWatchers) -> Option<Work> {
+    pub(in crate::node) fn take_encoding_job(
+        &mut self,
+        cx: &Context,
+        watchers: &MetadataWatchers,
+    ) -> Option<Work> {
         if self.readers.is_empty() || self.running_job.is_some() {
             return None;
         }
@@ -80,11 +84,11 @@ impl MetadataCache {
             applied: cx.applied,
             readers,
         });
-        Some(Work::Metadata(job_id, Box::new(cx.metadata().share())))
+        Some(Work::Metadata(job_id, Box::new(cx.metadata().shallow_copy())))
     }
 
     /// Handles the result of the background job. `job_result` is `None` if the job has failed.
-    pub(in crate::node) fn handle_encoded(
+    pub(in crate::node) fn handle_encoding_result(
         &mut self,
         cx: &mut Context,
         watchers: &MetadataWatchers,

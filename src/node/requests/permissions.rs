@@ -27,7 +27,7 @@ impl Submitted {
     ///
     /// Returns the caller to record in the entry: `None` without access control, and for a metadata command. The error is the reply
     /// that refuses the proposal.
-    pub(in crate::node) fn check(
+    pub(in crate::node) fn check_before_append(
         &self,
         cx: &mut Context,
         authorize: Authorize<'_>,
@@ -60,7 +60,7 @@ impl Submitted {
         let permissions = permissions_of(cx, &cx.access.policy, sender);
         let caller_info = CallerInfo { caller: sender.principal, is_restricted: permissions.is_some() };
         if let Proposal::Once { ticket, .. } = &self.proposal
-            && cx.cluster_state.session_table().is_foreign(&caller_info, ticket)
+            && cx.cluster_state.session_table().belongs_to_other_caller(&caller_info, ticket)
         {
             let caller = sender.principal;
             let session = ticket.session;
@@ -113,7 +113,7 @@ fn check_restricted_proposal(
 fn permissions_of<'a>(cx: &Context, policy: &'a Policy, sender: &'a Sender) -> Option<Permissions<'a>> {
     let grants = grants_of(cx, policy, sender)?;
     let permissions = Permissions::new(&sender.principal, grants);
-    Some(Permissions { version: cx.cluster_state.version(), ..permissions })
+    Some(Permissions { version: cx.cluster_state.active_version(), ..permissions })
 }
 
 /// Returns the grants of a sender, or `None` if it is unrestricted.
@@ -150,10 +150,13 @@ fn is_ahead_of_metadata(cx: &Context, command: &Command) -> bool {
         return match cx.metadata().partition(*partition) {
             Some(record) => record.epoch < *epoch,
             // An unapplied entry may create the topic, or add the partition to it.
-            None => cx.may_create_topic(partition.topic) || cx.metadata().topic(partition.topic).is_some(),
+            None => {
+                cx.unapplied_entry_may_create_topic(partition.topic)
+                    || cx.metadata().topic(partition.topic).is_some()
+            }
         };
     }
-    target_topic(command).is_some_and(|topic| cx.may_create_topic(topic))
+    target_topic(command).is_some_and(|topic| cx.unapplied_entry_may_create_topic(topic))
 }
 
 /// Checks that a caller may create or change the topic that a command names. An unknown topic passes.

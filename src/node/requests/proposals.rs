@@ -22,7 +22,7 @@ use crate::node::context::Context;
 use crate::node::parts::Part;
 use crate::node::protocol::message::PeerMessage;
 use crate::node::protocol::request::Submitted;
-use crate::node::upgrades::features::holds_proposals_until;
+use crate::node::upgrades::features::feature_level_wait_deadline;
 use crate::node::{CallId, Rejection, Reply};
 use crate::raft::{self, Decline, Position};
 
@@ -70,8 +70,8 @@ impl Proposals {
     }
 
     /// Returns the number of proposals in all three stages.
-    pub(in crate::node) fn in_flight(&self) -> usize {
-        self.throttle.len() + self.queued.len() + self.appended.len()
+    pub(in crate::node) fn in_flight_count(&self) -> usize {
+        self.throttle.held_count() + self.queued.len() + self.appended.len()
     }
 
     /// Returns whether a caller waits for an entry up to this index.
@@ -94,7 +94,7 @@ impl Proposals {
     ///
     /// `is_executor_behind` says that the state machine of this node lags, and `is_leaving` that this node is about to stop leading.
     /// `timers_in_flight` counts the unapplied entries that may fire a timer, for which the database needs space, too.
-    pub(in crate::node) fn release_held(
+    pub(in crate::node) fn release_held_commands(
         &mut self,
         cx: &mut Context,
         timers_in_flight: u32,
@@ -113,7 +113,7 @@ impl Proposals {
             self.reject_expired_held(cx);
         }
         // The space for a command on the full disks may have shrunk since the command was admitted.
-        let command_bytes_max = if are_databases_full { cx.command_limit() } else { None };
+        let command_bytes_max = if are_databases_full { cx.command_bytes_max() } else { None };
         while !is_executor_behind && let Some((id, submitted)) = self.throttle.release(cx, timers_in_flight) {
             if let Some(command_bytes_max) = command_bytes_max
                 && to_u64(submitted.proposal.length()) > command_bytes_max
@@ -172,7 +172,7 @@ impl Proposals {
     /// Raft accepts or declines each batch as a whole, by its limit on uncommitted bytes. So a batch has at most
     /// [`BATCH_BYTES_MAX`], unless a single command is larger.
     pub(in crate::node) fn propose_queued(&mut self, cx: &mut Context, authorize: Authorize<'_>) {
-        let awaits_feature_level = holds_proposals_until(cx).is_some();
+        let awaits_feature_level = feature_level_wait_deadline(cx).is_some();
         if awaits_feature_level || self.queued.should_wait(cx.now, self.appended.len()) {
             return;
         }
@@ -184,7 +184,7 @@ impl Proposals {
         let mut batch = Vec::new();
         let mut batch_bytes = 0;
         for (id, submitted) in proposals {
-            let command = match submitted.check(cx, authorize) {
+            let command = match submitted.check_before_append(cx, authorize) {
                 // Sealing encodes the log entry, with the leader's time and the caller.
                 Ok(caller_info) => submitted.proposal.seal_into(&mut buffer, time, caller_info.as_ref()),
                 Err(reply) => {
@@ -226,7 +226,7 @@ impl Proposals {
     }
 
     /// Rejects the proposals that Raft has declined to append.
-    pub(in crate::node) fn decline(&mut self, cx: &mut Context, ids: &[RequestId], reason: Decline) {
+    pub(in crate::node) fn on_declined(&mut self, cx: &mut Context, ids: &[RequestId], reason: Decline) {
         for id in ids {
             let rejection = match reason {
                 Decline::NotLeader => cx.not_leader_rejection(),
@@ -250,7 +250,7 @@ impl Proposals {
             Some(outcome) if term == at.term => {
                 let reply = reply_for_outcome(cx, outcome);
                 // The bytes of the replies to one input are limited. Beyond the limit, the outcome is reported as unknown.
-                let is_within_budget = cx.replies.try_charge_to_turn(&reply);
+                let is_within_budget = cx.replies.try_charge_command_answer(&reply);
                 if is_within_budget { reply } else { cx.unknown_outcome_reply() }
             }
             // Another leader's entry has replaced this proposal.
@@ -274,7 +274,8 @@ impl Proposals {
 impl Part for Proposals {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
         // While a new cluster awaits its feature level, the queue is due only when that wait ends.
-        let queue_deadline = self.queued.deadline().map(|due_at| holds_proposals_until(cx).unwrap_or(due_at));
+        let queue_deadline =
+            self.queued.deadline().map(|due_at| feature_level_wait_deadline(cx).unwrap_or(due_at));
         [queue_deadline, self.throttle.deadline(cx), self.successor_deadline].into_iter().flatten().min()
     }
 

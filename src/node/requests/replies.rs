@@ -54,7 +54,7 @@ impl Query {
     }
 
     /// Adds this query's caller and `seen` index to the context that all queries share.
-    pub(in crate::node) fn complete_context(&self, context: QueryContext) -> QueryContext {
+    pub(in crate::node) fn specialize_context(&self, context: QueryContext) -> QueryContext {
         QueryContext { seen: self.seen, caller: Some(self.sender.principal), ..context }
     }
 }
@@ -183,7 +183,7 @@ impl Replies {
     /// Counts the answer to a command against the limit of this turn. Returns `false` if the limit is reached.
     ///
     /// A reply without a payload always fits.
-    pub(in crate::node) fn try_charge_to_turn(&mut self, reply: &Reply) -> bool {
+    pub(in crate::node) fn try_charge_command_answer(&mut self, reply: &Reply) -> bool {
         let payload_bytes = reply.bulk();
         if payload_bytes > 0 && self.command_answer_bytes >= COMMAND_ANSWER_BYTES_MAX {
             return false;

@@ -30,7 +30,7 @@ use crate::node::protocol::request::Submitted;
 
 /// Maximum time for which a request waits for the state machine. It is less than a client's usual timeout, so that the
 /// client learns that the request had no effect.
-pub(in crate::node) const WAIT_MAX: Duration = Duration::from_secs(3);
+pub(in crate::node) const STATE_MACHINE_WAIT_MAX: Duration = Duration::from_secs(3);
 /// Window of a node that has measured nothing yet, in commands.
 const INITIAL_WINDOW: usize = 64;
 /// Smallest window: one command is applied while the next one is replicated.
@@ -64,7 +64,7 @@ struct HeldCommand {
 }
 
 impl Throttle {
-    pub(in crate::node) fn len(&self) -> usize {
+    pub(in crate::node) fn held_count(&self) -> usize {
         self.held_commands.len()
     }
 
@@ -74,10 +74,10 @@ impl Throttle {
     }
 
     /// Returns whether another command could be held without waiting too long.
-    pub(in crate::node) fn has_capacity(&self) -> bool {
+    pub(in crate::node) fn can_hold_another(&self) -> bool {
         let held_count = saturating_u32(self.held_commands.len());
         let expected_wait = self.average_command_time().saturating_mul(held_count);
-        expected_wait < WAIT_MAX
+        expected_wait < STATE_MACHINE_WAIT_MAX
     }
 
     pub(super) fn hold(&mut self, now: Instant, id: RequestId, submitted: Submitted) {
@@ -125,7 +125,7 @@ impl Throttle {
             return None;
         }
         let HeldCommand { id, submitted, .. } = self.held_commands.pop_front()?;
-        let disk_bytes = cx.database.command_cost(submitted.proposal.length());
+        let disk_bytes = cx.database.command_disk_bytes(submitted.proposal.length());
         self.released_disk_bytes += disk_bytes;
         if let Some(replaced_disk_bytes) = self.released_disk_bytes_by_id.insert(id, disk_bytes) {
             self.released_disk_bytes -= replaced_disk_bytes;
@@ -144,14 +144,14 @@ impl Throttle {
     /// Returns whether the database has space for one more command or timer, after the commands in flight and `timer_count` timers.
     pub(in crate::node) fn has_space_after_timers(&self, cx: &Context, timer_count: u32) -> bool {
         // A timer takes as much space as a command of length 0.
-        let timer_disk_bytes = cx.database.command_cost(0);
+        let timer_disk_bytes = cx.database.command_disk_bytes(0);
         cx.database.has_space_after(self.released_disk_bytes + u64::from(timer_count) * timer_disk_bytes)
     }
 
     /// Removes the oldest held command if it has waited too long.
     pub(super) fn pop_expired(&mut self, now: Instant) -> Option<RequestId> {
         self.held_commands
-            .pop_front_if(|command| command.held_since + WAIT_MAX <= now)
+            .pop_front_if(|command| command.held_since + STATE_MACHINE_WAIT_MAX <= now)
             .map(|command| command.id)
     }
 
@@ -167,7 +167,8 @@ impl Throttle {
 
     /// Returns the next time at which something expires: a held command, or a voter's report that its state machine is behind.
     pub(super) fn deadline(&self, cx: &Context) -> Option<Instant> {
-        let oldest_expiry = self.held_commands.front().map(|command| command.held_since + WAIT_MAX);
+        let oldest_expiry =
+            self.held_commands.front().map(|command| command.held_since + STATE_MACHINE_WAIT_MAX);
         [oldest_expiry, cx.reports.first_throttling_expiry()].into_iter().flatten().min()
     }
 }

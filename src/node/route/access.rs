@@ -28,7 +28,7 @@ impl Change {
     #[must_use]
     #[doc(hidden)]
     pub fn in_entry(entry: &[u8]) -> Option<Change> {
-        let Some(ControlEntry::Access(change)) = ControlEntry::read(entry) else { return None };
+        let Some(ControlEntry::Access(change)) = ControlEntry::decode(entry) else { return None };
         Some(*change)
     }
 }
@@ -83,7 +83,7 @@ impl Core<'_> {
     /// Proposes a control entry for the request `id`. Returns its index, or `None` if Raft has declined it.
     fn propose_for_operator(&mut self, id: RequestId, control_entry: ControlEntry) -> Option<LogIndex> {
         let cx = &mut self.cx;
-        let command = control_entry.seal(cx.cluster_time());
+        let command = control_entry.encode_at(cx.cluster_time());
         let last_index_before = cx.last_index();
         cx.handle_raft(raft::Input::Propose(vec![raft::Proposal { id, command }]));
         let last_index = cx.last_index();
@@ -107,8 +107,8 @@ impl Core<'_> {
         // raise the level. A new cluster may be about to append a raise. In both cases the operator should retry.
         let may_have_unapplied_level =
             !cx.has_applied_voting_decisions() || is_raising_initial_feature_level(cx);
-        let has_too_many_changes = cx.access.in_flight() >= PENDING_CHANGES_MAX;
-        let is_shutting_down = self.state.leaving.rejects_commands();
+        let has_too_many_changes = cx.access.unapplied_count() >= PENDING_CHANGES_MAX;
+        let is_shutting_down = self.parts.leaving.rejects_commands();
         let may_reach_level_soon = may_have_unapplied_level && !has_level;
         if has_too_many_changes || is_shutting_down || may_reach_level_soon {
             return Err(cx.rejection_reply(Rejection::Busy));
@@ -130,13 +130,13 @@ impl Core<'_> {
                 self.queue_linearizable_read(id, ReadRequest::Access(Arc::clone(sender), query));
             }
             AccessQuery::HasSeen(_) | AccessQuery::TopicNames(_) | AccessQuery::TokenAuthorities => {
-                let reply = self.answer_access(sender, &query);
+                let reply = self.answer_access_query(sender, &query);
                 self.cx.reply(id, reply);
             }
         }
     }
 
-    pub(super) fn answer_access(&mut self, sender: &Sender, query: &AccessQuery) -> Reply {
+    pub(super) fn answer_access_query(&mut self, sender: &Sender, query: &AccessQuery) -> Reply {
         // The sender may have been revoked while its request waited for a linearizable read.
         if let Err(rejection) = check_sender(&self.cx, sender, Rank::Client) {
             return self.cx.rejection_reply(rejection);
@@ -166,7 +166,7 @@ impl Core<'_> {
                 )
             }
             AccessQuery::TokenAuthorities => {
-                AccessAnswer::TokenAuthorities(cluster_state.enrollment().authorities())
+                AccessAnswer::TokenAuthorities(cluster_state.enrollment().pinned_authorities())
             }
         };
         cx.encode_node_reply(&NodeReply::Access(&answer))

@@ -46,19 +46,19 @@ impl Core<'_> {
             if self.halted.is_some() {
                 return;
             }
-            self.state.proposals.answer_applied_entry(&mut self.cx, entry.at, outcome);
+            self.parts.proposals.answer_applied_entry(&mut self.cx, entry.at, outcome);
             let may_postpone = !self.cx.driver.runs_executor;
-            if may_postpone && self.cx.raft.as_ref().is_some_and(Raft::is_step_full) {
+            if may_postpone && self.cx.raft.as_ref().is_some_and(Raft::is_step_budget_spent) {
                 break;
             }
         }
-        self.propagate_changes(applied_before);
-        self.state.snapshots.on_applied(self.cx.applied);
+        self.update_timer_and_release_queries(applied_before);
+        self.parts.snapshots.on_applied(self.cx.applied);
         let raft = self.cx.raft.as_mut().expect("Raft has committed the entries");
         // The iterator still holds the entries that the loop has not reached.
-        raft.postpone(entries);
+        raft.postpone_entries(entries);
         self.cx.handle_raft(raft::Input::Applied(self.cx.applied));
-        self.state.reads.release_applied(&mut self.cx);
+        self.parts.reads.queue_ready_replies(&mut self.cx);
         self.begin_snapshot_if_due();
     }
 
@@ -79,11 +79,11 @@ impl Core<'_> {
 
     /// Applies an entry with a payload: a command, a request about a session, a metadata command or a control entry.
     fn apply_command(&mut self, position: Position, payload: &[u8]) -> Applied {
-        let host = &mut self.host;
-        let comparison = &mut self.state.comparison;
+        let host = &mut self.state_machine_host;
+        let comparison = &mut self.parts.comparison;
         let partition_count_before = self.cx.metadata().partitions();
         let mut ended_session_count = 0;
-        let active_version = self.cx.cluster_state.version();
+        let active_version = self.cx.cluster_state.active_version();
         let mut control_entry = None;
         let mut call_error = None;
         // The callback runs for each `Call` that the entry causes. It returns the state machine's answer, or else empty bytes.
@@ -94,7 +94,9 @@ impl Core<'_> {
             if call_error.is_some() {
                 return Bytes::new();
             }
-            let Some(effect) = Effect::of(&call_context, call, active_version) else { return Bytes::new() };
+            let Some(effect) = Effect::of_call(&call_context, call, active_version) else {
+                return Bytes::new();
+            };
             let answer = host.apply_effect(&call_context, effect).unwrap_or_else(|error| {
                 call_error = Some(error);
                 Bytes::new()
@@ -120,19 +122,19 @@ impl Core<'_> {
             // `is_new` is `false` for a duplicate or a keep-alive, which the state machine has not seen.
             Applied::Answered { is_new: true, .. } => {
                 self.cx.stats.applied += 1;
-                self.state.audits.count_command(payload.len());
+                self.parts.audits.add_command_bytes(payload.len());
                 self.cx.database.count_command(payload.len());
-                self.state.comparison.schedule_mark(&self.cx);
-                self.state.snapshots.retry_soon_if_full(self.cx.now);
+                self.parts.comparison.schedule_mark(&self.cx);
+                self.parts.snapshots.retry_soon_if_disk_full(self.cx.now);
                 // Count the command against the space that a full disk has left. A leader did that when it admitted the command.
                 if !self.cx.is_leader() {
-                    self.state.snapshots.charge_command(position.index, payload.len());
+                    self.parts.snapshots.charge_command(position.index, payload.len());
                 }
             }
             Applied::Answered { is_new: false, .. } => self.cx.stats.repeated += 1,
             // The member directory has a new or changed record of `node`.
             Applied::Listed(node, ..) => {
-                self.state.join.update_links_and_announcements(&mut self.cx);
+                self.parts.join.update_links_and_announcements(&mut self.cx);
                 if self.cx.is_leader()
                     && let Some(conflict) = self.cx.cluster_state.directory().conflict_of(*node)
                 {
@@ -155,7 +157,7 @@ impl Core<'_> {
 
     /// Passes an applied metadata command to the parts, and reports what it has changed.
     fn on_metadata_applied(&mut self, applied_command: &Ordered) {
-        self.state.for_each_part(|part| part.handle_metadata_applied(&mut self.cx, applied_command));
+        self.parts.for_each_part(|part| part.handle_metadata_applied(&mut self.cx, applied_command));
         if applied_command.deltas.is_empty() {
             return;
         }
@@ -176,38 +178,40 @@ impl Core<'_> {
     /// Describes a failure of the state machine at the entry that is being applied.
     fn describe_failure(&self, error: CallError) -> StateMachineFailure {
         let index = self.cx.applied;
-        let version = self.cx.cluster_state.version();
+        let version = self.cx.cluster_state.active_version();
         StateMachineFailure { index, version, is_restoring: false, message: error.message }
     }
 
     /// Updates the state machine's timer, and releases the waiting queries whose keys the entries after `applied_before` have
     /// changed.
-    pub(super) fn propagate_changes(&mut self, applied_before: LogIndex) {
-        let has_waiting_queries = self.state.waiting_queries.has_waiting();
+    pub(super) fn update_timer_and_release_queries(&mut self, applied_before: LogIndex) {
+        let has_waiting_queries = self.parts.waiting_queries.has_waiting();
         // The changed keys are requested only if a query waits.
         let keys_changed_after = has_waiting_queries.then_some(applied_before);
-        let Some(summary) = self.host.change_summary(keys_changed_after) else { return };
+        let Some(summary) = self.state_machine_host.take_change_summary(keys_changed_after) else { return };
         match summary.next_deadline {
             Ok(deadline) => self.cx.state_machine_deadline = deadline.map(ClusterTime::at_or_after),
             Err(error) => return self.halt(Halt::StateMachineFailed(self.describe_failure(error))),
         }
 
         if has_waiting_queries {
-            let waiting_queries = &mut self.state.waiting_queries;
-            let query_numbers =
-                self.host.released_queries(|| waiting_queries.affected_by(summary.changed_keys.as_deref()));
+            let waiting_queries = &mut self.parts.waiting_queries;
+            let query_numbers = self
+                .state_machine_host
+                .released_queries(|| waiting_queries.numbers_affected_by(summary.changed_keys.as_deref()));
             waiting_queries.release(&query_numbers, applied_before);
         }
     }
 
     /// Reads the deadline of the state machine's next timer when the node starts.
-    pub(in crate::node) fn read_initial_deadline(&mut self) -> Result<(), StateMachineFailure> {
+    pub(in crate::node) fn read_initial_timer_deadline(&mut self) -> Result<(), StateMachineFailure> {
         // No query waits yet, so the changed keys are not needed.
         let keys_changed_after = None;
         // The host has a summary only after a change, such as a restore. Otherwise ask the state machine itself.
-        let summary = self.host.change_summary(keys_changed_after);
-        let summary =
-            summary.unwrap_or_else(|| calls::change_summary(self.host.machine(), keys_changed_after));
+        let summary = self.state_machine_host.take_change_summary(keys_changed_after);
+        let summary = summary.unwrap_or_else(|| {
+            calls::change_summary(self.state_machine_host.state_machine(), keys_changed_after)
+        });
         let deadline = summary.next_deadline.map_err(|error| self.describe_failure(error))?;
         self.cx.state_machine_deadline = deadline.map(ClusterTime::at_or_after);
         Ok(())
@@ -215,7 +219,7 @@ impl Core<'_> {
 
     /// Passes a control entry, which the cluster state has just applied, to the parts that it concerns.
     fn handle_control_entry(&mut self, control: ControlEntry) {
-        let Core { cx, state, .. } = self;
+        let Core { cx, parts: state, .. } = self;
         match control {
             // The entry activates a version of the state machine, which this binary must support.
             ControlEntry::InForce(active_rules) => {
@@ -235,12 +239,12 @@ impl Core<'_> {
                 cx.database.count_command(command_length);
                 state.comparison.on_timer_applied(cx);
             }
-            ControlEntry::Mark { .. } => self.run_or_schedule(TaskKind::HashState),
+            ControlEntry::Mark { .. } => self.run_or_schedule_task(TaskKind::HashState),
             ControlEntry::Audit => {
                 let takes_part = state.audits.on_audit_applied(cx);
-                if takes_part && cx.driver.runs_jobs && state.state_transfer.is_current(cx) {
+                if takes_part && cx.driver.runs_jobs && state.state_transfer.is_database_readable(cx) {
                     state.verdict.begin_audit_round(cx);
-                    self.run_or_schedule(TaskKind::Audit);
+                    self.run_or_schedule_task(TaskKind::Audit);
                 }
             }
             // A leader has published the hashes that it had at a mark or an audit.
@@ -275,12 +279,12 @@ impl Core<'_> {
     ///
     /// A small state is also encoded and decoded again. That finds a faulty encoding long before a snapshot replaces the log.
     pub(super) fn hash_state_at_mark(&mut self) {
-        let Core { cx, state, host, .. } = self;
+        let Core { cx, parts: state, state_machine_host: host, .. } = self;
         let mark_index = cx.applied;
         // The replay of a flight recording overwrites this with the recorded hash.
         let mut answers_hash = state.comparison.answers;
         let hash_outcome = host.hash_state(state.comparison.hash_options(cx), &mut answers_hash);
-        state.comparison.record_encoded_length(mark_index, hash_outcome.length);
+        state.comparison.record_encoded_length(mark_index, hash_outcome.encoded_bytes);
         cx.count_work(MARK_WORK_UNITS);
         // `Ok(None)` means that the state was not hashed inline. An audit must then hash it.
         let was_state_hashed = hash_outcome.hash != Ok(None);
@@ -306,7 +310,7 @@ impl Core<'_> {
     ///
     /// `None` means that the state could not be decoded again. The node then builds a snapshot, which reports the error.
     pub(super) fn handle_audit_digest(&mut self, digest: Option<StateDigest>) {
-        let Core { cx, state, .. } = self;
+        let Core { cx, parts: state, .. } = self;
         let Some(audit_index) = state.audits.end_hashing(cx, digest) else { return };
         match digest {
             Some(StateDigest { hash: Some(hash), .. }) => {
@@ -324,9 +328,9 @@ impl Core<'_> {
     ///
     /// A new leader thus completes the audit of its predecessor. The next audit may be far off, and an idle cluster has none.
     pub(super) fn publish_audit_hash(&mut self) {
-        if let Some(AuditHash { audit_index, hash }) = self.state.audits.unpublished_hash() {
+        if let Some(AuditHash { audit_index, hash }) = self.parts.audits.unpublished_hash() {
             let hashes = Hashes { answers: None, state: Some(hash) };
-            publish_hashes(&mut self.cx, &self.state.binary_versions, audit_index, hashes);
+            publish_hashes(&mut self.cx, &self.parts.binary_versions, audit_index, hashes);
         }
     }
 
@@ -334,7 +338,7 @@ impl Core<'_> {
     ///
     /// A leader can learn of its own divergence only in this way.
     pub(super) fn handle_hash_poll(&mut self, from: NodeId, poll: HashPoll) {
-        let Core { cx, state, .. } = self;
+        let Core { cx, parts: state, .. } = self;
         let versions = poll.versions;
         state.verdict.handle_poll(cx, from, poll);
         if let Some(differing_index) = state.verdict.index_outvoted_by(cx, from) {
@@ -352,7 +356,7 @@ impl Core<'_> {
 
     /// Reports a divergence if this node's hash of the last audit differs from the leader's.
     fn report_audit_mismatch(&mut self) {
-        let Core { cx, state, .. } = self;
+        let Core { cx, parts: state, .. } = self;
         if let Some(Mismatch { audit_index, claim }) = state.audits.mismatch(cx) {
             let last_matching_index = None;
             state.comparison.report_difference(

@@ -30,38 +30,38 @@ impl Core<'_> {
     pub(in crate::node) fn release_state_machine(&mut self) -> Option<Work> {
         // The queued jobs may hold copies of the state, so they are dropped on that thread, too.
         let queued_jobs = core::mem::take(&mut self.cx.jobs);
-        self.host.dispose(queued_jobs)
+        self.state_machine_host.dispose(queued_jobs)
     }
 
     /// Leaves all calls of the state machine to the executor from now on.
-    pub(in crate::node) fn defer_calls(&mut self) {
+    pub(in crate::node) fn enable_executor(&mut self) {
         self.cx.driver.runs_executor = true;
         match &mut self.cx.raft {
             // Raft stops outputting committed entries. Each task reads them from the log instead.
             Some(raft) => raft.disable_commit_outputs(),
-            None => self.host.prepare_initial_state(),
+            None => self.state_machine_host.prepare_initial_state(),
         }
     }
 
     /// Runs the pending task on this thread, for a state machine that cannot move to another one. Returns the result as an input.
     pub(in crate::node) fn run_local(&mut self, should_continue: &mut dyn FnMut() -> bool) -> Option<Input> {
-        let completed_count = self.host.run_local(should_continue)?;
+        let completed_count = self.state_machine_host.run_local(should_continue)?;
         Some(compat::job::encode(JobResult::Executed { count: completed_count }, self.cx.config.id))
     }
 
     /// Returns the job for the pending task, if there is one. The job borrows the state machine until it ends.
     pub(in crate::node) fn lend_state_machine(&mut self) -> Option<Work> {
-        if !self.host.may_lend() {
+        if !self.state_machine_host.may_lend() {
             return None;
         }
         let task = self.pending_executor_task()?;
-        self.host.lend(task)
+        self.state_machine_host.lend(task)
     }
 
     /// Runs a task at the state of the last applied entry: at once, or as the executor's next task.
-    pub(super) fn run_or_schedule(&mut self, kind: TaskKind) {
+    pub(super) fn run_or_schedule_task(&mut self, kind: TaskKind) {
         if self.cx.driver.runs_executor {
-            self.state.executor.next = Some(kind);
+            self.parts.executor.next = Some(kind);
         } else {
             // Without an executor, `complete_task` calls the state machine itself, and nothing is measured.
             let completed_count = 1;
@@ -73,19 +73,19 @@ impl Core<'_> {
     /// Answers a read-only call at once, or queues it for the executor.
     pub(super) fn call_read_only(&mut self, id: RequestId, call: ReadOnlyCall) {
         if self.cx.driver.runs_executor {
-            self.state.executor.queue_call(self.cx.now, id, call);
+            self.parts.executor.queue_call(self.cx.now, id, call);
         } else if self.permit_read_only_call(id, &call) {
             self.answer_read_only_call(id, call);
         }
     }
 
     /// Schedules the executor's next task, if it is idle.
-    pub(in crate::node) fn schedule_task(&mut self) {
+    pub(in crate::node) fn schedule_executor_task(&mut self) {
         // A node whose database lacks the state cannot apply entries.
         let has_unapplied_entries =
-            !self.cx.lacks_state && self.state.executor.track_unapplied_entries(&self.cx);
+            !self.cx.lacks_state && self.parts.executor.track_unapplied_entries(&self.cx);
         self.answer_renewals_early();
-        let is_executor_busy = self.state.executor.running_kind().is_some();
+        let is_executor_busy = self.parts.executor.running_kind().is_some();
         if is_executor_busy {
             return;
         }
@@ -101,23 +101,23 @@ impl Core<'_> {
                 return;
             }
         }
-        self.state.executor.begin_task(self.cx.now, kind);
+        self.parts.executor.begin_task(self.cx.now, kind);
     }
 
     /// Chooses the most urgent task. This halts the node if a received snapshot needs a later version.
     fn choose_task(&mut self, has_unapplied_entries: bool) -> Option<TaskKind> {
         let call_count_max = self.read_only_call_capacity();
         // This task must see the state of the last applied entry, so it comes first.
-        if let Some(kind) = self.state.executor.next.take() {
+        if let Some(kind) = self.parts.executor.next.take() {
             return Some(kind);
         }
         if self.prepare_restore() {
             return Some(TaskKind::Restore);
         }
-        if self.state.snapshots.is_due(&self.cx) {
+        if self.parts.snapshots.is_due(&self.cx) {
             return Some(TaskKind::Freeze);
         }
-        self.state.executor.choose_task(has_unapplied_entries, call_count_max)
+        self.parts.executor.choose_task(has_unapplied_entries, call_count_max)
     }
 
     /// Returns the number of read-only calls that the next task may have.
@@ -127,8 +127,8 @@ impl Core<'_> {
     fn read_only_call_capacity(&self) -> usize {
         if !self.cx.has_database {
             usize::MAX
-        } else if self.state.state_transfer.is_current(&self.cx) {
-            self.state.executor.frozen_query_capacity()
+        } else if self.parts.state_transfer.is_database_readable(&self.cx) {
+            self.parts.executor.free_frozen_query_slots()
         } else {
             0
         }
@@ -136,18 +136,18 @@ impl Core<'_> {
 
     /// Answers committed session renewals before they are applied, if they wait behind a slow state machine.
     fn answer_renewals_early(&mut self) {
-        let Core { cx, state, .. } = self;
-        let is_slow = state.executor.lag(cx) >= cx.config.timing.heartbeat_interval;
+        let Core { cx, parts: state, .. } = self;
+        let is_slow = state.executor.apply_lag(cx) >= cx.config.timing.heartbeat_interval;
         if !is_slow || !cx.is_leader() || cx.metadata().feature_level() < RENEWAL_BEFORE_APPLY {
             return;
         }
         let Some(raft) = &cx.raft else { return };
         let lookahead = &mut state.executor.lookahead;
-        let last_scanned_index = lookahead.resume(cx.applied);
+        let last_scanned_index = lookahead.resume_scan(cx.applied);
         for entry in raft.applicable_entries_after(last_scanned_index, TASK_ENTRIES_MAX, TASK_BYTES_MAX) {
             // A membership change has no command, and is scanned like an empty entry.
             let command: &[u8] = entry.command().map(Bytes::as_ref).unwrap_or_default();
-            let is_renewal = lookahead.read(cx.cluster_state.session_table(), entry.at.index, command);
+            let is_renewal = lookahead.scan_entry(cx.cluster_state.session_table(), entry.at.index, command);
             if is_renewal {
                 let outcome = Applied::Answered { at: entry.at, answer: Bytes::new(), is_new: false };
                 state.proposals.answer_applied_entry(cx, entry.at, Some(outcome));
@@ -157,17 +157,17 @@ impl Core<'_> {
 
     /// Applies the next entry at once if it changes only the cluster state, so that it need not wait for a slow query. Returns
     /// whether an entry was applied.
-    pub(super) fn bypass_executor(&mut self) -> bool {
+    pub(super) fn try_bypass_executor(&mut self) -> bool {
         let may_bypass = self.cx.driver.runs_executor
             && !self.cx.lacks_state
-            && self.state.executor.may_apply_without_task();
+            && self.parts.executor.may_apply_without_task();
         let Some(raft) = &self.cx.raft else { return false };
-        if !may_bypass || raft.is_step_full() {
+        if !may_bypass || raft.is_step_budget_spent() {
             return false;
         }
-        let entries = self.next_entries(1);
+        let entries = self.next_entries_to_apply(1);
         let Some(next_entry) = entries.first() else { return false };
-        if !self.cx.cluster_state.is_cluster_only(next_entry) {
+        if !self.cx.cluster_state.bypasses_state_machine(next_entry) {
             return false;
         }
         self.cx.count_work(1);
@@ -176,21 +176,21 @@ impl Core<'_> {
     }
 
     /// Returns the next committed entries to apply.
-    fn next_entries(&self, count_max: usize) -> Vec<Entry> {
+    fn next_entries_to_apply(&self, count_max: usize) -> Vec<Entry> {
         let Some(raft) = &self.cx.raft else { return Vec::new() };
         raft.applicable_entries_after(self.cx.applied, count_max, TASK_BYTES_MAX)
     }
 
     /// Builds the task that the executor has scheduled, with the data that it needs.
     fn pending_executor_task(&self) -> Option<ExecutorTask> {
-        let task = match self.state.executor.running_kind()? {
+        let task = match self.parts.executor.running_kind()? {
             TaskKind::Apply => ExecutorTask::Apply {
                 dry_run: self.cx.cluster_state.dry_run(),
                 entries: truncate_at_timer_boundary(
-                    self.next_entries(Knob::AppliedPerStep.or(TASK_ENTRIES_MAX)),
+                    self.next_entries_to_apply(Knob::AppliedPerStep.or(TASK_ENTRIES_MAX)),
                 ),
                 // If a query waits, the task reports the keys that have changed after this index.
-                watched_after: self.state.waiting_queries.has_waiting().then_some(self.cx.applied),
+                watched_after: self.parts.waiting_queries.has_waiting().then_some(self.cx.applied),
             },
             TaskKind::ReadOnly(calls) => ExecutorTask::ReadOnly {
                 read_only_calls: calls.iter().map(|queued_call| queued_call.call.clone()).collect(),
@@ -198,11 +198,11 @@ impl Core<'_> {
                 capabilities: self.query_capabilities(),
                 answer_bytes_max: self.cx.config.limits.answer_bytes_per_turn,
             },
-            TaskKind::HashState => ExecutorTask::HashState(self.state.comparison.hash_options(&self.cx)),
+            TaskKind::HashState => ExecutorTask::HashState(self.parts.comparison.hash_options(&self.cx)),
             TaskKind::Audit => ExecutorTask::Audit,
             TaskKind::Freeze => ExecutorTask::Freeze,
             TaskKind::Restore => {
-                let Some(SnapshotTask::Restoring(.., snapshot)) = &self.state.snapshots.task else {
+                let Some(SnapshotTask::Restoring(.., snapshot)) = &self.parts.snapshots.task else {
                     return None;
                 };
                 ExecutorTask::Restore(snapshot.state.clone())
@@ -212,45 +212,45 @@ impl Core<'_> {
     }
 
     /// Handles the end of the executor's task, which has completed `completed_count` entries or read-only calls.
-    pub(super) fn handle_executed(&mut self, completed_count: usize) {
-        let Some(EndedTask { kind, elapsed }) = self.state.executor.end_task(self.cx.now) else { return };
-        self.host.take_back();
+    pub(super) fn handle_task_end(&mut self, completed_count: usize) {
+        let Some(EndedTask { kind, elapsed }) = self.parts.executor.end_task(self.cx.now) else { return };
+        self.state_machine_host.finish_task();
         self.complete_task(kind, completed_count, elapsed);
-        self.host.drop_unused_results();
+        self.state_machine_host.drop_unused_results();
     }
 
-    /// Does the node's part of a task. `self.host` returns the executor's results, or else calls the state machine now.
+    /// Does the node's part of a task. `self.state_machine_host` returns the executor's results, or else calls the state machine now.
     fn complete_task(&mut self, kind: TaskKind, completed_count: usize, elapsed: Duration) {
         match kind {
             TaskKind::Apply => {
                 let applied_count_before = self.cx.stats.applied;
                 self.cx.count_work(completed_count);
-                self.apply_committed(self.next_entries(completed_count.min(TASK_ENTRIES_MAX)));
+                self.apply_committed(self.next_entries_to_apply(completed_count.min(TASK_ENTRIES_MAX)));
                 let command_count = self.cx.stats.applied - applied_count_before;
-                self.state.proposals.throttle.on_applied(&self.cx, command_count, elapsed);
+                self.parts.proposals.throttle.on_applied(&self.cx, command_count, elapsed);
             }
             TaskKind::ReadOnly(calls) => {
                 let mut calls = calls.into_iter();
                 for QueuedCall { id, call, .. } in calls.by_ref().take(completed_count) {
                     self.answer_read_only_call(id, call);
                 }
-                self.state.executor.requeue_unanswered(calls);
+                self.parts.executor.requeue_unanswered(calls);
             }
             // For a divergence check, `HashState` hashes a small state, and `Audit` freezes a large one for a job to hash.
             TaskKind::HashState => self.hash_state_at_mark(),
             TaskKind::Audit => {
-                let frozen_copy = self.host.freeze();
-                let row_hasher = self.host.take_row_hasher();
-                self.state.audits.begin_hashing(&mut self.cx, frozen_copy, row_hasher);
+                let frozen_copy = self.state_machine_host.freeze();
+                let row_hasher = self.state_machine_host.take_row_hasher();
+                self.parts.audits.begin_hashing(&mut self.cx, frozen_copy, row_hasher);
             }
             TaskKind::Freeze if self.is_snapshot_due() => self.build_snapshot(),
             TaskKind::Freeze => {
                 // The snapshot is no longer due. The frozen copy may be the last owner of a large state, so a job frees it.
                 // The replay of a flight recording has no copy to measure, but must start the same job. So the copy always counts as
                 // large.
-                let frozen_copy = self.host.take_frozen_copy();
+                let frozen_copy = self.state_machine_host.take_frozen_copy();
                 let assumed_length = u64::MAX;
-                self.cx.discard(assumed_length, frozen_copy);
+                self.cx.drop_in_job_if_large(assumed_length, frozen_copy);
             }
             TaskKind::Restore => {
                 // The executor has restored the snapshot itself, so no job has decoded it.
@@ -273,10 +273,10 @@ impl Core<'_> {
     /// Rejects the queued calls: all of them for [`Rejection::Halted`], and otherwise only the overdue ones.
     fn reject_read_only_calls(&mut self, rejection: &Rejection) {
         let is_halted = *rejection == Rejection::Halted;
-        while let Some(id) = self.state.executor.take_abandoned(self.cx.now, is_halted) {
+        while let Some(id) = self.parts.executor.take_call_to_reject(self.cx.now, is_halted) {
             let reply = self.cx.rejection_reply(rejection.clone());
             // The call may be about a forwarded proposal, whose reply `proposals` sends to the forwarding node.
-            self.state.proposals.answer(&mut self.cx, id, reply);
+            self.parts.proposals.answer(&mut self.cx, id, reply);
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::partition::upkeep::UpkeepResult;
 
 impl Core<'_> {
     pub(in crate::node) fn handle_local(&mut self, input: LocalInput) {
-        let Core { cx, state, .. } = self;
+        let Core { cx, parts: state, .. } = self;
         match input {
             LocalInput::Link { name, state: link_state } => self.handle_link(name, link_state),
             LocalInput::Unreachable(node) => {
@@ -31,7 +31,7 @@ impl Core<'_> {
     }
 
     fn handle_store_result(&mut self, result: StoreResult) {
-        let Core { cx, state, .. } = self;
+        let Core { cx, parts: state, .. } = self;
         match result {
             StoreResult::Written(id) => self.handle_written(id),
             StoreResult::WriteFailed { id, reason } => self.halt(Halt::WriteFailed { id, reason }),
@@ -39,11 +39,11 @@ impl Core<'_> {
                 state.replica_host.handle_read(id, batches)
             }
             StoreResult::Read { reader: Reader::Repair(read_number), batches } => {
-                state.repair.handle_read(cx, read_number, batches)
+                state.repair.handle_read_done(cx, read_number, batches)
             }
             StoreResult::ReadFailed { reader: Reader::Replicas(id), reason } => {
                 if let Some((partition, offset)) = state.replica_host.handle_read_failure(id) {
-                    state.repair.handle_damage(cx, partition, offset, reason);
+                    state.repair.handle_unreadable_record(cx, partition, offset, reason);
                 }
             }
             StoreResult::ReadFailed { reader: Reader::Repair(read_number), reason } => {
@@ -65,7 +65,7 @@ impl Core<'_> {
                 {
                     state.snapshots.repair(cx);
                 }
-                let wants_snapshot = state.repair.handle_result(cx, upkeep_result);
+                let wants_snapshot = state.repair.handle_task_result(cx, upkeep_result);
                 let is_snapshot_in_progress = state.snapshots.task.is_some();
                 if wants_snapshot && !is_snapshot_in_progress {
                     self.force_snapshot_if_stale();
@@ -76,10 +76,10 @@ impl Core<'_> {
     }
 
     pub(in crate::node) fn handle_job_result(&mut self, result: JobResult) {
-        let Core { cx, state, .. } = self;
+        let Core { cx, parts: state, .. } = self;
         match result {
             JobResult::SnapshotBuilt(bytes) => self.handle_snapshot_built(bytes),
-            JobResult::Executed { count: completed_count } => self.handle_executed(completed_count),
+            JobResult::Executed { count: completed_count } => self.handle_task_end(completed_count),
             JobResult::FrozenQuery { job, outcome } => self.end_frozen_query(job, outcome),
             JobResult::Audited(digest) => self.handle_audit_digest(digest),
             JobResult::DatabaseMaintained(round) => self.handle_database_maintained(round.as_deref()),
@@ -101,7 +101,7 @@ impl Core<'_> {
             // These are the controller's repairs of partition assignments, unrelated to the repair of damaged records.
             JobResult::RepairsFound { job, repairs } => state.controller_host.handle_repairs(job, repairs),
             JobResult::MetadataEncoded { job, metadata } => {
-                state.metadata_cache.handle_encoded(cx, &state.metadata_watchers, job, metadata);
+                state.metadata_cache.handle_encoding_result(cx, &state.metadata_watchers, job, metadata);
             }
         }
     }

@@ -13,12 +13,12 @@ use crate::node::protocol::message::PeerMessage;
 impl Core<'_> {
     /// Runs the periodic leadership review, in which a follower reports its fitness and a leader considers resigning.
     pub(in crate::node) fn review_leadership(&mut self) {
-        if !self.state.leadership.is_review_due(&self.cx) {
+        if !self.parts.leadership.is_review_due(&self.cx) {
             return;
         }
         let fitness = self.measure_fitness();
-        let queued_command_count = self.state.proposals.throttle.len();
-        self.state.leadership.review(&mut self.cx, &self.state.member_tracker, fitness, queued_command_count);
+        let queued_command_count = self.parts.proposals.throttle.held_count();
+        self.parts.leadership.review(&mut self.cx, &self.parts.member_tracker, fitness, queued_command_count);
         let is_disk_full = self.accepts_only_deletions();
         if is_disk_full {
             self.report_command_limit();
@@ -27,13 +27,13 @@ impl Core<'_> {
 
     /// Sends the leader the length of the longest command that still fits on this node's full disk.
     fn report_command_limit(&mut self) {
-        let Core { cx, state, .. } = self;
-        let log_limit_bytes = state.snapshots.command_limit();
+        let Core { cx, parts: state, .. } = self;
+        let log_limit_bytes = state.snapshots.command_bytes_max();
         let database_limit_bytes = cx.database.resources.command_limit;
         let limit_bytes = [log_limit_bytes, database_limit_bytes].into_iter().flatten().min();
         if let Some(leader) = cx.leader()
             && !cx.is_leader()
-            && cx.can_send()
+            && cx.can_send_without_delay()
         {
             cx.send_to(leader, PeerMessage::CommandLimit(limit_bytes));
         }
@@ -41,7 +41,7 @@ impl Core<'_> {
 
     /// Returns why this node would be a poor leader, including being slow, or `None` if it is fit.
     pub(in crate::node) fn unfitness(&self) -> Option<Unfitness> {
-        let queued_command_count = self.state.proposals.throttle.len();
+        let queued_command_count = self.parts.proposals.throttle.held_count();
         self.measure_fitness().unfitness(&self.cx.config.timing, queued_command_count)
     }
 
@@ -49,9 +49,9 @@ impl Core<'_> {
     pub(super) fn leadership_obstacle(&self) -> Option<Unfitness> {
         if self.cx.lacks_state {
             Some(Unfitness::LacksState)
-        } else if self.state.leaving.since.is_some() {
+        } else if self.parts.leaving.since.is_some() {
             Some(Unfitness::ShuttingDown)
-        } else if self.state.verdict.is_outvoted_and_replaceable(&self.cx) {
+        } else if self.parts.verdict.is_outvoted_and_replaceable(&self.cx) {
             Some(Unfitness::Diverged)
         } else if self.accepts_only_deletions() {
             Some(Unfitness::DiskFull)
@@ -61,7 +61,7 @@ impl Core<'_> {
     }
 
     fn measure_fitness(&self) -> Fitness {
-        let Core { cx, state, .. } = self;
+        let Core { cx, parts: state, .. } = self;
         let command_time = state.proposals.throttle.average_command_time();
         let unapplied_entry_count =
             saturating_u32(cx.last_index().value().saturating_sub(cx.applied.value()));
@@ -73,7 +73,7 @@ impl Core<'_> {
             obstacle: self.leadership_obstacle(),
             lag: state.executor.node_specific_lag(cx).max(backlog_time).max(replication_lag),
             command_time,
-            sync_time: state.diagnosis.fastest_write_time(cx),
+            sync_time: state.diagnosis.fastest_write_duration(cx),
             // The other fields are not measured. The leadership review sets them.
             ..Fitness::default()
         }

@@ -15,20 +15,20 @@ use crate::node::{Halt, Rejection, Superseded};
 impl Core<'_> {
     /// Compares a peer's lineage with this node's, and passes the outcome to the part that it concerns.
     pub(super) fn handle_greeting(&mut self, from: NodeId, greeting: &Greeting) {
-        let Core { cx, state, .. } = self;
+        let Core { cx, parts: state, .. } = self;
         match state.lineages.handle_greeting(cx, from, greeting) {
             GreetingOutcome::NoAction => {}
             GreetingOutcome::SameLineage => state.sightings.record_coexisting_member(cx, from),
-            GreetingOutcome::LaterGeneration { answered_at } => {
+            GreetingOutcome::LaterGeneration { responder_address: answered_at } => {
                 state.sightings.record_greeting(cx, from, greeting, answered_at)
             }
-            GreetingOutcome::ClaimedByOtherCluster => state.other_clusters.handle_claim(cx, from),
+            GreetingOutcome::ClaimedByOtherCluster => state.other_clusters.handle_membership_claim(cx, from),
         }
     }
 
     /// Runs the periodic review of the sightings, and halts the node if they show that a later generation has replaced it.
     pub(in crate::node) fn halt_if_superseded(&mut self) {
-        let Core { cx, state, .. } = self;
+        let Core { cx, parts: state, .. } = self;
         if !state.sightings.is_review_due(cx) {
             return;
         }
@@ -45,8 +45,8 @@ impl Core<'_> {
     /// Checks that this cluster may accept writes. They would be lost if it had to yield to an older cluster of the same name,
     /// or to a later generation.
     pub(super) fn check_accepts_changes(&self) -> Result<(), Rejection> {
-        self.state.other_clusters.check_accepts_writes(&self.cx)?;
-        if self.state.sightings.expects_halt() { Err(Rejection::Busy) } else { Ok(()) }
+        self.parts.other_clusters.check_accepts_writes(&self.cx)?;
+        if self.parts.sightings.expects_halt() { Err(Rejection::Busy) } else { Ok(()) }
     }
 
     /// Notifies the other members, writes the reason to the log, and halts. The halt is reported once that write is durable.
@@ -54,7 +54,7 @@ impl Core<'_> {
         announce_superseded(&mut self.cx, superseded.by);
         self.cx.gate.append_halt_entry(marks::encode_superseded(&superseded));
         self.halt(Halt::Superseded(superseded));
-        self.flush();
+        self.start_write_if_due();
     }
 
     /// Continues writing after a halt, until the final batch, which holds the reason of the halt, is durable or has failed.
@@ -64,7 +64,7 @@ impl Core<'_> {
         }
         if let StoreResult::Written(write_id) = result {
             self.cx.gate.confirm_written(*write_id);
-            self.flush();
+            self.start_write_if_due();
         } else if matches!(result, StoreResult::WriteFailed { .. }) {
             self.cx.gate.abandon_final_batch();
         }

@@ -25,13 +25,13 @@ impl Core<'_> {
     /// Peer -> partition controller. Without partitioning, there is no controller, and this node only collects the sender's
     /// registration, which has its feature level.
     pub(super) fn handle_heartbeat(&mut self, from: NodeId, heartbeat: Heartbeat) {
-        if let Some(registration) = self.state.controller_host.handle_heartbeat(&mut self.cx, from, heartbeat)
+        if let Some(registration) = self.parts.controller_host.handle_heartbeat(&mut self.cx, from, heartbeat)
         {
-            self.state.registrations.on_registration(&mut self.cx, &registration);
+            self.parts.registrations.on_registration(&mut self.cx, &registration);
         }
     }
 
-    pub(super) fn route_formation(&mut self, output: formation::Output) {
+    pub(super) fn route_formation_output(&mut self, output: formation::Output) {
         match output {
             formation::Output::Record(formation_state) => self.persist_formation_state(formation_state),
             formation::Output::Send { to, message } => self.send_formation(to, message),
@@ -47,7 +47,7 @@ impl Core<'_> {
                 Some(gate::first_state_of_new_cluster(self.initial_snapshot(voters)))
             }
             FormationState::Joined { .. } => {
-                self.state.snapshots.first_state.as_ref().map(gate::first_state_of_joining_node)
+                self.parts.snapshots.first_state.as_ref().map(gate::first_state_of_joining_node)
             }
             FormationState::Fresh
             | FormationState::Pledged(_)
@@ -79,7 +79,7 @@ impl Core<'_> {
                 self.cx.emit_event(Event::Formed { voters: voters.voters().to_vec() });
             }
             FormationState::Joined { .. } => {
-                if let Some(first_raft_state) = self.state.snapshots.first_state.take() {
+                if let Some(first_raft_state) = self.parts.snapshots.first_state.take() {
                     self.start_raft(first_raft_state)
                         .expect("the leader's snapshot is a consistent first state");
                     // `TakenIn` means admitted to the cluster.
@@ -92,7 +92,7 @@ impl Core<'_> {
             | FormationState::Joining { .. }
             | FormationState::Damaged => {}
         }
-        self.state.join.update_links_and_announcements(&mut self.cx);
+        self.parts.join.update_links_and_announcements(&mut self.cx);
     }
 
     fn start_raft_of_new_cluster(&mut self, snapshot: raft::Snapshot) {
@@ -112,14 +112,14 @@ impl Core<'_> {
     /// Handles an announcement. The leader takes the next step towards making its sender a member, and responds.
     ///
     /// `log_state` says whether the sender's log is intact, new or lost.
-    pub(super) fn take_join_step(
+    pub(super) fn route_announcement(
         &mut self,
         from: NodeId,
         listing: Listing,
         log_state: Life,
         answered_challenge: Option<CallId>,
     ) {
-        let Core { cx, state: parts, .. } = self;
+        let Core { cx, parts, .. } = self;
         if handle_announcement(cx, from, &listing) == AnnouncementOutcome::Handled {
             return;
         }
@@ -155,7 +155,7 @@ impl Core<'_> {
         // A node whose disk was damaged again must not begin with a snapshot that was sent to its previous disk.
         let is_disk_listed = self.cx.listing_of(from).is_some_and(|recorded| recorded.token == disk_token);
         let first_snapshot_index_min =
-            if is_disk_listed { self.state.transfers.first_snapshot_index_min(from) } else { None };
+            if is_disk_listed { self.parts.transfers.first_snapshot_index_min(from) } else { None };
         // `Noted` acknowledges the announcement.
         self.cx.send_notice(from, disk_token, Notice::Noted { begins: first_snapshot_index_min });
     }
@@ -164,26 +164,26 @@ impl Core<'_> {
     pub(super) fn on_membership_change(&mut self, membership: Membership) {
         // A removed voter remains a member until the joint configuration has ended.
         for node in membership.removed().iter().copied().filter(|node| !membership.contains(*node)) {
-            if let Some(address) = self.cx.links.last_address_of(node).cloned() {
+            if let Some(address) = self.cx.links.last_known_address_of(node).cloned() {
                 // The link has to stay open for the notification.
                 self.cx.links.keep_as_temporary_peer(node, address, self.cx.now);
                 self.cx.notify_removed(node);
             }
         }
-        self.state.for_each_part(|part| part.handle_membership_change(&mut self.cx));
+        self.parts.for_each_part(|part| part.handle_membership_change(&mut self.cx));
         self.cx.emit_event(Event::Membership(membership));
     }
 
     pub(super) fn handle_formation_message(&mut self, from: NodeId, message: formation::Message) {
         if let formation::Message::Greeting { address, .. } = &message
-            && !self.state.lineages.is_known_as_foreign(&self.cx, from)
+            && !self.parts.lineages.is_known_as_foreign(&self.cx, from)
         {
             self.cx.add_temporary_peer(from, address);
         }
         // A removed node is ignored here: by claiming to belong to an older cluster, it could make this cluster reject writes.
         let is_sender_removed = Rank::of(&self.cx, Caller::Node(from)) == Rank::Removed;
         if !is_sender_removed {
-            self.state.other_clusters.compare_initial_voters(&mut self.cx, from, message.standing());
+            self.parts.other_clusters.compare_initial_voters(&mut self.cx, from, message.standing());
         }
         self.cx.formation.handle(self.cx.now, formation::Input::Message { from, message });
     }

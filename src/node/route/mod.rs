@@ -44,21 +44,26 @@ use crate::{formation, swim};
 
 impl Core<'_> {
     /// Does all work that needs no further input: proposes queued commands, drains the protocols, and starts the next write.
-    pub(super) fn route(&mut self) {
+    pub(super) fn do_pending_work(&mut self) {
         self.install_restored_snapshot();
-        let is_executor_behind = self.state.executor.is_behind(&self.cx);
-        let is_leaving = self.state.leaving.rejects_commands();
-        let timers_in_flight = self.state.lease_timer.timers_in_flight(&self.cx);
-        self.state.proposals.release_held(&mut self.cx, timers_in_flight, is_executor_behind, is_leaving);
+        let is_executor_behind = self.parts.executor.is_behind(&self.cx);
+        let is_leaving = self.parts.leaving.rejects_commands();
+        let timers_in_flight = self.parts.lease_timer.unapplied_timer_entry_count(&self.cx);
+        self.parts.proposals.release_held_commands(
+            &mut self.cx,
+            timers_in_flight,
+            is_executor_behind,
+            is_leaving,
+        );
         let authorize = &mut |permissions: &Permissions<'_>, command: &[u8]| {
-            self.host.authorize(permissions, ClientPayload::Command(command))
+            self.state_machine_host.authorize(permissions, ClientPayload::Command(command))
         };
-        self.state.proposals.propose_queued(&mut self.cx, authorize);
-        self.state.lease_timer.fire_due_timers(&mut self.cx, &self.state.proposals.throttle);
-        self.state.forwards.send_batch(&mut self.cx);
+        self.parts.proposals.propose_queued(&mut self.cx, authorize);
+        self.parts.lease_timer.fire_due_timers(&mut self.cx, &self.parts.proposals.throttle);
+        self.parts.forwards.send_batch(&mut self.cx);
         self.begin_read_round();
         while let Some(output) = self.cx.formation.poll() {
-            self.route_formation(output);
+            self.route_formation_output(output);
         }
         self.drain_raft();
         // Partition replicas may propose metadata changes to this node's Raft, which then has to be drained again.
@@ -70,17 +75,17 @@ impl Core<'_> {
             self.drain_raft();
         }
         self.route_gossip();
-        if let Some(own_heartbeat) = self.state.heartbeat.poll_heartbeat(&mut self.cx) {
+        if let Some(own_heartbeat) = self.parts.heartbeat.poll_heartbeat(&mut self.cx) {
             self.handle_heartbeat(own_heartbeat.registration.node, own_heartbeat);
         }
         if self.halted.is_some() {
             return;
         }
         self.finish_incoming_snapshot();
-        self.state.readiness.on_applied(&self.cx);
-        self.state.snapshots.free_garbage(&mut self.cx);
+        self.parts.readiness.on_applied(&self.cx);
+        self.parts.snapshots.drop_garbage_in_background(&mut self.cx);
         self.measure_space_if_due();
-        self.flush();
+        self.start_write_if_due();
     }
 
     /// Routes all outputs of Raft, and applies the committed entries that need no executor.
@@ -91,7 +96,7 @@ impl Core<'_> {
                 self.route_raft(output);
                 continue;
             }
-            let has_applied_entry = self.bypass_executor();
+            let has_applied_entry = self.try_bypass_executor();
             if !has_applied_entry {
                 break;
             }
@@ -114,9 +119,9 @@ impl Core<'_> {
     }
 
     /// Gate -> disk: writes the open batch if it must be written and no write is in flight.
-    fn flush(&mut self) {
+    fn start_write_if_due(&mut self) {
         if self.cx.gate.is_write_due()
-            && let Some(replicas) = &mut self.state.replica_host.replicas
+            && let Some(replicas) = &mut self.parts.replica_host.replicas
         {
             let (commit_offsets, end_offsets) = replicas.close_batch();
             self.cx.gate.add_commit_offsets(commit_offsets, end_offsets);
@@ -132,13 +137,13 @@ impl Core<'_> {
         if let raft::Output::Persist(persist) = &output {
             self.track_policy_changes(persist);
         }
-        let Core { cx, state: parts, .. } = self;
+        let Core { cx, parts, .. } = self;
         match output {
             raft::Output::Persist(persist) => {
                 parts.time_keeper.on_persist(cx, &persist);
                 parts.snapshots.on_persist(&persist);
                 // The gate returns the number of the `Ready` if Raft need not wait for a write.
-                if let Some(ready_number) = cx.gate.persist(persist) {
+                if let Some(ready_number) = cx.gate.add_ready(persist) {
                     cx.handle_raft(raft::Input::Persisted(ready_number));
                 }
             }
@@ -167,7 +172,7 @@ impl Core<'_> {
             raft::Output::Appended { first: first_index, ids } => {
                 parts.proposals.on_appended(cx, first_index, ids)
             }
-            raft::Output::Declined { ids, reason } => parts.proposals.decline(cx, &ids, reason),
+            raft::Output::Declined { ids, reason } => parts.proposals.on_declined(cx, &ids, reason),
             raft::Output::ReadAt { round, index } => self.end_read_round(round, Some(index)),
             raft::Output::ReadLost { round } => self.end_read_round(round, None),
             raft::Output::Standing(soft_state) => self.on_soft_state_change(soft_state),
@@ -190,28 +195,28 @@ impl Core<'_> {
 
     /// Raft -> parts: handles a change of role, term or leader.
     fn on_soft_state_change(&mut self, soft_state: raft::SoftState) {
-        self.state.for_each_part(|part| part.handle_leader_lost(&mut self.cx));
+        self.parts.for_each_part(|part| part.handle_leader_lost(&mut self.cx));
         if soft_state.role == Role::Leader {
             self.cx.stats.elections_won += 1;
         } else {
-            self.state.for_each_part(|part| part.handle_not_leading(&mut self.cx));
+            self.parts.for_each_part(|part| part.handle_not_leading(&mut self.cx));
         }
-        self.state.for_each_part(|part| part.handle_soft_state_change(&mut self.cx, soft_state));
+        self.parts.for_each_part(|part| part.handle_soft_state_change(&mut self.cx, soft_state));
         self.publish_audit_hash();
         self.cx.emit_event(Event::Standing(soft_state));
     }
 
     /// Reads -> raft: asks a majority to confirm the queued reads.
     fn begin_read_round(&mut self) {
-        if let Some(round) = self.state.reads.begin_round(&mut self.cx) {
-            self.state.registrations.raise_level_for_leases(&mut self.cx);
+        if let Some(round) = self.parts.reads.begin_round(&mut self.cx) {
+            self.parts.registrations.raise_feature_level_for_leases(&mut self.cx);
             self.cx.handle_raft(raft::Input::ReadIndex(round));
         }
     }
 
     /// Raft or the leader -> reads: ends a round, and begins the next one. `read_index` is `None` if the round failed.
     fn end_read_round(&mut self, round: u64, read_index: Option<LogIndex>) {
-        let was_current_round = self.state.reads.end_round(&mut self.cx, round, read_index);
+        let was_current_round = self.parts.reads.end_round(&mut self.cx, round, read_index);
         if was_current_round {
             self.begin_read_round();
         }
@@ -219,14 +224,14 @@ impl Core<'_> {
 
     /// Passes metadata changes to the partition replicas, and performs their outputs. Returns whether the Raft log may have new entries.
     fn route_replicas(&mut self) -> bool {
-        self.state.replica_host.propagate_metadata_changes(&self.cx);
+        self.parts.replica_host.propagate_metadata_changes(&self.cx);
         let may_need_snapshot =
-            self.state.replica_host.reclaim_deleted_space(&mut self.cx, &self.state.snapshots);
+            self.parts.replica_host.reclaim_deleted_space(&mut self.cx, &self.parts.snapshots);
         if may_need_snapshot {
-            self.state.snapshots.is_wanted |= self.state.replica_host.waits_for_snapshot();
+            self.parts.snapshots.is_wanted |= self.parts.replica_host.needs_snapshot_to_free_space();
             self.begin_snapshot_if_due();
         }
-        self.state.replica_host.drain(&mut self.cx, &self.state.controller_host)
+        self.parts.replica_host.drain_outputs(&mut self.cx, &self.parts.controller_host)
     }
 
     /// SWIM -> other members, and the parts of the node that use its events.
@@ -287,17 +292,17 @@ impl Core<'_> {
             LinkState::Up { node }
                 if self.cx.was_removed(node) && !self.cx.needed_addresses().contains(&address) =>
             {
-                self.state.lineages.on_connected(&mut self.cx, &address);
+                self.parts.lineages.on_connected(&mut self.cx, &address);
             }
             LinkState::Up { node } => {
                 if node != self.cx.config.id {
-                    self.state.lineages.on_connected(&mut self.cx, &address);
+                    self.parts.lineages.on_connected(&mut self.cx, &address);
                     // Chunks of a snapshot may have been lost with the last connection.
-                    self.state.transfers.handle_unreachable(&mut self.cx, node);
-                    self.state.binary_versions.introduce_to(&mut self.cx, node);
-                    self.state.gossip.introduce_to(&mut self.cx, node);
-                    self.state.lease_timer.announce_time_soon(&self.cx);
-                    self.state.join.on_connected(&self.cx);
+                    self.parts.transfers.handle_unreachable(&mut self.cx, node);
+                    self.parts.binary_versions.introduce_to(&mut self.cx, node);
+                    self.parts.gossip.send_address_to(&mut self.cx, node);
+                    self.parts.lease_timer.announce_time_soon(&self.cx);
+                    self.parts.join.on_connected(&self.cx);
                 }
                 self.cx.formation.handle(self.cx.now, formation::Input::Identified { name: address, node });
             }
@@ -309,7 +314,7 @@ impl Core<'_> {
 
     /// Routes a peer's message, unless the sender belongs to another cluster, lacks the privilege, or runs another state machine.
     pub(super) fn handle_message(&mut self, from: NodeId, lineage: Option<Lineage>, message: PeerMessage) {
-        let Core { cx, state: parts, .. } = self;
+        let Core { cx, parts, .. } = self;
         let sender_cluster = parts.lineages.sender_cluster(cx, from, lineage, &message);
         let is_from_other_cluster = match sender_cluster {
             SenderCluster::Foreign if !accepts_from_other_lineage(cx, &message) => true,
@@ -332,7 +337,7 @@ impl Core<'_> {
             }
             return;
         }
-        if parts.binary_versions.must_drop_as_mismatched(cx, from, &message) {
+        if parts.binary_versions.must_ignore_as_mismatched(cx, from, &message) {
             return;
         }
         if sender_cluster != SenderCluster::Foreign {
@@ -343,7 +348,7 @@ impl Core<'_> {
 
     /// Passes an accepted message to its handler. [`PeerMessage`] describes each variant.
     fn route_message(&mut self, from: NodeId, message: PeerMessage) {
-        let Core { cx, state: parts, .. } = self;
+        let Core { cx, parts, .. } = self;
         match message {
             PeerMessage::Formation(message) => self.handle_formation_message(from, message),
             PeerMessage::Raft(_) | PeerMessage::Announce { .. } if cx.is_revoked_non_member(from) => {
@@ -351,7 +356,7 @@ impl Core<'_> {
             }
             PeerMessage::Raft(message) => self.handle_raft_message(from, message),
             PeerMessage::Announce { listing, life: log_state, proves: answered_challenge } => {
-                self.take_join_step(from, listing, log_state, answered_challenge)
+                self.route_announcement(from, listing, log_state, answered_challenge)
             }
             PeerMessage::Notice { to, token, notice } if is_addressed_to_this_node(cx, to, token) => {
                 self.handle_notice(from, notice)
@@ -360,7 +365,7 @@ impl Core<'_> {
             PeerMessage::DiskQuery(query) => self.handle_disk_query(from, query),
             PeerMessage::DiskReport(report) => parts.controller_host.handle_disk_report(cx, from, report),
             PeerMessage::Alterations(isr_changes) => {
-                parts.controller_host.handle_alterations(cx, from, isr_changes)
+                parts.controller_host.propose_isr_changes(cx, from, isr_changes)
             }
             PeerMessage::Replicas(_) | PeerMessage::Repair(_) if cx.is_disk_stalled() => {
                 cx.stats.stalled += 1
@@ -369,7 +374,7 @@ impl Core<'_> {
             PeerMessage::Repair(message) => self.handle_repair_message(from, message),
             PeerMessage::Meet { address: gossip_address } => {
                 parts.diagnosis.on_gossip_invitation(cx, from, gossip_address);
-                parts.gossip.handle(cx, swim::Input::Met { id: from, address: gossip_address });
+                parts.gossip.handle_swim_input(cx, swim::Input::Met { id: from, address: gossip_address });
             }
             PeerMessage::Dismissed { node } if node == cx.config.id => {
                 parts.join.handle_removal_notice(cx, from)
@@ -377,7 +382,7 @@ impl Core<'_> {
             // The message is meant for another node or disk, or comes from a later release.
             PeerMessage::Notice { .. } | PeerMessage::Dismissed { .. } | PeerMessage::Unknown => {}
             PeerMessage::Greeting(greeting) => self.handle_greeting(from, &greeting),
-            PeerMessage::Sighting(sighting) => parts.sightings.handle_report(cx, from, *sighting),
+            PeerMessage::Sighting(sighting) => parts.sightings.handle_sighting(cx, from, *sighting),
             PeerMessage::Superseded(later_lineage) => parts.sightings.on_peer_halted(cx, from, later_lineage),
             PeerMessage::Forward { call, term, proposal } => {
                 self.handle_forward(from, call, term, Submitted { sender: None, proposal });
@@ -389,7 +394,7 @@ impl Core<'_> {
             }
             PeerMessage::Forwarded { call, reply } => parts.forwards.handle_reply(cx, from, call, *reply),
             PeerMessage::Snapshot(message) => self.handle_snapshot_message(from, message),
-            PeerMessage::StateTransfer(message) => self.handle_state_message(from, message),
+            PeerMessage::StateTransfer(message) => self.handle_state_transfer_message(from, message),
             PeerMessage::ReadIndex(call) => parts.reads.queue_for_peer(cx, from, call),
             PeerMessage::ReadIndexAt { call, index } => self.handle_read_index(from, call, index),
             PeerMessage::Probe(probe) => respond_to_probe(cx, from, probe),
@@ -400,13 +405,13 @@ impl Core<'_> {
             PeerMessage::Introduction(introduction) => {
                 parts.binary_versions.handle_introduction(cx, from, introduction)
             }
-            PeerMessage::Behind => cx.record_behind(from),
+            PeerMessage::Behind => cx.record_lagging_state_machine(from),
             PeerMessage::Fitness(fitness) => cx.record_fitness(from, fitness),
-            PeerMessage::CommandLimit(limit) => cx.record_command_limit(from, limit),
+            PeerMessage::CommandLimit(limit) => cx.record_command_bytes_max(from, limit),
             PeerMessage::Unreached(members) => parts.leadership.reach.record_report(cx, from, members),
             PeerMessage::HashPoll(poll) => self.handle_hash_poll(from, poll),
             PeerMessage::OlderCluster { node, is_final } => {
-                parts.other_clusters.handle_verdict(cx, from, node, is_final)
+                parts.other_clusters.handle_older_cluster_verdict(cx, from, node, is_final)
             }
             PeerMessage::ClusterAge { time, .. } => parts.other_clusters.handle_cluster_age(cx, from, time),
             PeerMessage::EqualAges => parts.other_clusters.handle_equal_ages(cx, from),
@@ -424,7 +429,7 @@ impl Core<'_> {
 
     /// Handles the response to this node's request to join. `NotTakenIn` means that the leader refuses to admit it.
     fn handle_notice(&mut self, from: NodeId, notice: Notice) {
-        let Core { cx, state: parts, .. } = self;
+        let Core { cx, parts, .. } = self;
         if matches!(notice, Notice::Refused(formation::Refusal::NotTakenIn { .. })) {
             parts.other_clusters.on_refused_by_leader(cx, from);
         }
@@ -432,14 +437,14 @@ impl Core<'_> {
     }
 
     fn route_replica_message(&mut self, from: NodeId, message: ReplicaMessage) {
-        if let Some(replicas) = &mut self.state.replica_host.replicas {
+        if let Some(replicas) = &mut self.parts.replica_host.replicas {
             replicas.handle_replica_message(self.cx.now, from, message);
         }
     }
 
     fn handle_repair_message(&mut self, from: NodeId, message: RepairMessage) {
-        if let Some(replicas) = &self.state.replica_host.replicas {
-            self.state.repair.handle_message(&mut self.cx, replicas, from, message);
+        if let Some(replicas) = &self.parts.replica_host.replicas {
+            self.parts.repair.handle_message(&mut self.cx, replicas, from, message);
         }
     }
 
@@ -452,7 +457,7 @@ impl Core<'_> {
         {
             return self.cx.emit_event(Event::MessageDenied { from });
         }
-        self.state.gossip.handle(&mut self.cx, input);
+        self.parts.gossip.handle_swim_input(&mut self.cx, input);
     }
 
     fn handle_raft_message(&mut self, from: NodeId, message: raft::Message) {
@@ -468,13 +473,13 @@ impl Core<'_> {
             self.cx.stats.stalled += 1;
             return;
         }
-        self.state.member_tracker.record_message(&self.cx, from);
-        self.state.time_keeper.record_message(&self.cx, from);
+        self.parts.member_tracker.record_message(&self.cx, from);
+        self.parts.time_keeper.record_message(&self.cx, from);
         if matches!(message.body, raft::Body::HeartbeatResponse { .. }) {
-            self.state.leadership.reach.record_response(&self.cx, from);
+            self.parts.leadership.reach.record_response(&self.cx, from);
         }
         let is_append = matches!(message.body, raft::Body::Append { .. });
-        if is_append && (self.is_replacing_state() || self.cx.lacks_state) {
+        if is_append && (self.is_restoring_snapshot() || self.cx.lacks_state) {
             return;
         }
         // A node without its state must not take over the leadership.
@@ -486,27 +491,27 @@ impl Core<'_> {
 
     /// Driver or SWIM -> parts and raft: stops waiting for answers of an unreachable node.
     pub(super) fn handle_unreachable(&mut self, node: NodeId) {
-        self.state.for_each_part(|part| part.handle_unreachable(&mut self.cx, node));
+        self.parts.for_each_part(|part| part.handle_unreachable(&mut self.cx, node));
         self.cx.handle_raft(raft::Input::Unreachable(node));
     }
 
     /// Disk -> gate -> Raft, formation, SWIM and peers: releases everything that waited for this write to become durable.
     pub(super) fn handle_written(&mut self, id: WriteId) {
         let released = self.cx.gate.confirm_written(id);
-        self.state.diagnosis.record_write(&self.cx);
+        self.parts.diagnosis.record_write(&self.cx);
         self.cx.gate.write_started_at = None;
-        self.state.gossip.on_batch_durable(&mut self.cx);
-        if let Some(ready_number) = released.ready {
+        self.parts.gossip.on_batch_durable(&mut self.cx);
+        if let Some(ready_number) = released.ready_number {
             self.cx.handle_raft(raft::Input::Persisted(ready_number));
         }
-        self.handle_records_written(released.marks);
+        self.handle_records_written(released.end_offsets);
         for outbound in released.outbound_messages {
             self.cx.emit_message(outbound);
         }
         if released.has_snapshot {
-            self.state
+            self.parts
                 .snapshots
-                .handle_snapshot_durable(&self.cx, self.state.replica_host.is_full_for_records());
+                .handle_snapshot_durable(&self.cx, self.parts.replica_host.is_full_for_records());
         }
         if released.has_formation_state {
             self.cx.formation.handle(self.cx.now, formation::Input::Recorded);
@@ -514,7 +519,7 @@ impl Core<'_> {
         }
         if released.has_snapshot {
             // This follows `on_formation_state_durable`, which installs the first snapshot of a new cluster.
-            self.state.state_transfer.record_durable_snapshot(&self.cx);
+            self.parts.state_transfer.record_durable_snapshot(&self.cx);
         }
     }
 
@@ -523,7 +528,7 @@ impl Core<'_> {
     /// Records and Raft entries share the segments on the disk. A segment is kept as long as one of its Raft entries
     /// is needed, so the bytes of records count towards the next snapshot.
     fn handle_records_written(&mut self, end_offsets: Marks) {
-        let Some(replicas) = &mut self.state.replica_host.replicas else { return };
+        let Some(replicas) = &mut self.parts.replica_host.replicas else { return };
         let record_bytes = to_u64(end_offsets.bytes());
         replicas.written(end_offsets);
         if record_bytes > 0 {

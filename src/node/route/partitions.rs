@@ -19,18 +19,18 @@ use crate::raft;
 impl Core<'_> {
     /// Begins a measurement of the free disk space if one is due, unless the store has another task or is full.
     pub(super) fn measure_space_if_due(&mut self) {
-        let state = &mut self.state;
+        let state = &mut self.parts;
         if let Some(replicas) = &state.replica_host.replicas
             && !state.replica_host.is_full_for_records()
             && !state.repair.has_running_task()
         {
-            state.space.advance(replicas);
+            state.space.begin_measurement_if_due(replicas);
         }
     }
 
     /// Takes the next maintenance task ([`Upkeep`]) for the store: a measurement, a scrub or a repair. Only one runs at a time.
     pub(in crate::node) fn take_upkeep(&mut self) -> Option<Upkeep> {
-        let state = &mut self.state;
+        let state = &mut self.parts;
         if state.space.is_measuring() {
             return state.space.take_task();
         }
@@ -39,19 +39,19 @@ impl Core<'_> {
 
     /// Passes the store's measurement of the free disk space to the replicas, the snapshots and the controller.
     pub(super) fn handle_space_measured(&mut self, result: &UpkeepResult) {
-        let Core { cx, state, .. } = self;
+        let Core { cx, parts: state, .. } = self;
         // A store may decline to measure.
         let measurement =
             if let UpkeepResult::Measured(measurement) = result { Some(measurement) } else { None };
-        let written_bytes_max = state.space.handle_result(measurement);
+        let written_bytes_max = state.space.handle_measurement(measurement);
         if let Some(replicas) = &mut state.replica_host.replicas {
             replicas.limit_total_written_bytes(written_bytes_max);
         }
         if let Some(measurement) = measurement
             && let Some(shortage) = measurement.shortage
         {
-            state.replica_host.handle_full(shortage.missing_bytes);
-            state.snapshots.handle_full(cx, shortage.space_for_entries);
+            state.replica_host.handle_disk_full(shortage.missing_bytes);
+            state.snapshots.handle_disk_full(cx, shortage.space_for_entries);
             state.leadership.schedule_review_now(cx);
             self.begin_snapshot_if_due();
         }
@@ -60,10 +60,10 @@ impl Core<'_> {
 
     /// Sends the disk queries that the controller has queued.
     pub(in crate::node) fn send_disk_queries(&mut self) {
-        for (node, query) in self.state.controller_host.take_disk_queries() {
+        for (node, query) in self.parts.controller_host.take_disk_queries() {
             if node == self.cx.config.id {
                 self.handle_disk_query(node, query);
-            } else if self.cx.can_send() {
+            } else if self.cx.can_send_without_delay() {
                 self.cx.send_to(node, PeerMessage::DiskQuery(query));
             }
         }
@@ -72,14 +72,14 @@ impl Core<'_> {
     /// Handles a disk query if it comes from the Raft leader, which runs the controller.
     pub(super) fn handle_disk_query(&mut self, from: NodeId, query: DiskQuery) {
         if self.cx.leader() == Some(from) {
-            self.state.space.handle_query(from, query);
+            self.parts.space.handle_query(from, query);
             self.answer_disk_query();
         }
     }
 
     /// Responds to the controller's pending disk query, if there is one and it does not wait for a measurement.
     fn answer_disk_query(&mut self) {
-        let Core { cx, state, .. } = self;
+        let Core { cx, parts: state, .. } = self;
         let Some(replicas) = &state.replica_host.replicas else { return };
         let is_full = state.replica_host.is_full_for_records();
         let Some((controller, report)) = state.space.take_report(replicas, &state.repair, is_full) else {
@@ -87,21 +87,21 @@ impl Core<'_> {
         };
         if controller == cx.config.id {
             state.controller_host.handle_disk_report(cx, controller, report);
-        } else if cx.can_send() {
+        } else if cx.can_send_without_delay() {
             cx.send_to(controller, PeerMessage::DiskReport(report));
         }
     }
 
     /// Appends a change of a replication factor. The reply follows when it is applied.
     pub(super) fn change_replication_factor(&mut self, id: RequestId, sender: &Sender, change: FactorChange) {
-        let Core { cx, state, .. } = self;
+        let Core { cx, parts: state, .. } = self;
         if cx.leader() != Some(cx.config.id) {
             return cx.reject_request(id, cx.not_leader_rejection());
         }
         // The change is validated against the applied metadata, which is stale while the voters or the feature level change.
         let may_have_stale_metadata =
             !cx.has_applied_voting_decisions() || is_raising_initial_feature_level(cx);
-        let is_at_proposal_limit = state.proposals.in_flight() >= cx.config.limits.proposals_max;
+        let is_at_proposal_limit = state.proposals.in_flight_count() >= cx.config.limits.proposals_max;
         if may_have_stale_metadata || state.leaving.rejects_commands() || is_at_proposal_limit {
             return cx.reject_request(id, Rejection::Busy);
         }
@@ -116,18 +116,18 @@ impl Core<'_> {
             let is_version_ahead =
                 cx.metadata().topic(change.topic).is_some_and(|topic| topic.version < change.version);
             // The client may know entries that this leader has yet to apply. The reply then tells the client to retry.
-            let is_ahead_of_metadata = is_version_ahead || cx.may_create_topic(change.topic);
+            let is_ahead_of_metadata = is_version_ahead || cx.unapplied_entry_may_create_topic(change.topic);
             let reply = cx.metadata_refusal_reply(refusal, is_ahead_of_metadata);
             return cx.reply(id, reply);
         }
-        // `seal` encodes the entry with its timestamp.
-        let command = ControlEntry::SetFactor(change).seal(cx.cluster_time());
+        // `encode_at` encodes the entry with its timestamp.
+        let command = ControlEntry::SetFactor(change).encode_at(cx.cluster_time());
         cx.handle_raft(raft::Input::Propose(vec![raft::Proposal { id, command }]));
     }
 
     /// Handles an applied change of a replication factor. Clients cannot apply it incrementally, so they fetch the metadata again.
     pub(super) fn on_replication_factor_change(&mut self, change: FactorChange) {
-        let Core { cx, state, .. } = self;
+        let Core { cx, parts: state, .. } = self;
         let partition_count = cx.metadata().topic(change.topic).map_or(0, |topic| topic.partitions.len());
         // Each partition of the topic counts towards the work budget of this step.
         cx.count_work(partition_count);

@@ -23,7 +23,7 @@ use crate::node::requests::authority::{Rank, check_sender};
 use crate::node::requests::full_disk;
 use crate::node::requests::proposals::has_nonempty_command;
 use crate::node::requests::replies::{Query, ReadRequest};
-use crate::node::upgrades::features::{awaits_virtual_node_count, check_level_raise};
+use crate::node::upgrades::features::{awaits_virtual_node_count, check_feature_level_raise};
 use crate::node::{CallId, Caller, Event, Rejection, Reply};
 use crate::raft::{Role, SoftState};
 
@@ -63,7 +63,7 @@ impl Core<'_> {
     ///
     /// A member that does not know its own metadata to be current rejects the request, or the client's copy would be stale, too.
     fn watch_metadata(&mut self, id: RequestId, after_index: LogIndex) {
-        let Core { cx, state, .. } = self;
+        let Core { cx, parts: state, .. } = self;
         let is_member = cx.raft.is_some();
         let current_until = state.readiness.state_current_until(cx);
         if is_member && current_until.is_none() {
@@ -82,7 +82,7 @@ impl Core<'_> {
     fn serve_request(&mut self, id: RequestId, sender: Arc<Sender>, request: RemoteRequest) {
         // `seen` is set only when a long poll runs again.
         let query_request = |sender, bytes| ReadRequest::State(Query { sender, bytes, seen: None });
-        let Core { cx, state, .. } = self;
+        let Core { cx, parts: state, .. } = self;
         match request {
             RemoteRequest::Propose(proposal) => {
                 self.handle_proposal(id, Submitted { sender: Some(sender), proposal })
@@ -95,7 +95,7 @@ impl Core<'_> {
             }
             RemoteRequest::Metadata => self.queue_linearizable_read(id, ReadRequest::Metadata),
             RemoteRequest::FollowMetadata { after } => self.watch_metadata(id, after),
-            RemoteRequest::Explain { node } => state.controller_host.explain(cx, id, node),
+            RemoteRequest::Explain { node } => state.controller_host.explain_node_state(cx, id, node),
             RemoteRequest::Partition { partition, epoch, request } => {
                 state.replica_host.handle_partition_request(cx, id, sender, partition, epoch, request)
             }
@@ -112,10 +112,10 @@ impl Core<'_> {
             RemoteRequest::ChangeMembers(steps) => {
                 state.member_tracker.change_members(cx, &state.proposals, id, sender.principal.role(), steps)
             }
-            RemoteRequest::HandOver { to } => state.member_tracker.request_hand_over(cx, id, to),
+            RemoteRequest::TransferLeadership { to } => state.member_tracker.request_hand_over(cx, id, to),
             RemoteRequest::Status => self.queue_local_read(id, ReadRequest::Status),
             // A driver that has a flight recorder answers this request itself.
-            RemoteRequest::WriteFlight => {
+            RemoteRequest::WriteFlightRecording => {
                 cx.reject_request(id, Rejection::NotRecorded("the node has no recorder".to_owned()))
             }
             RemoteRequest::Entries { from, limit } => {
@@ -136,12 +136,12 @@ impl Core<'_> {
             NodeRequest::Lineage => {
                 self.cx.encode_node_reply(&NodeReply::Lineage(self.cx.cluster_state.lineage()))
             }
-            NodeRequest::ScrubRate(bytes_per_second) => {
-                self.state.repair.set_scrub_rate(self.cx.now, bytes_per_second);
+            NodeRequest::SetScrubRate(bytes_per_second) => {
+                self.parts.repair.set_scrub_rate(self.cx.now, bytes_per_second);
                 self.cx.encode_node_reply(&NodeReply::Empty)
             }
-            NodeRequest::Priority(priority) => {
-                self.state.leadership.priority = priority;
+            NodeRequest::SetPriority(priority) => {
+                self.parts.leadership.priority = priority;
                 self.cx.encode_node_reply(&NodeReply::Empty)
             }
             // All requests below need a cluster.
@@ -150,25 +150,27 @@ impl Core<'_> {
                 self.force_snapshot_if_stale();
                 self.health_reply()
             }
-            NodeRequest::AwaitApplied(index) => return self.await_index(id, index),
+            NodeRequest::AwaitApplied(index) => return self.reply_when_applied(id, index),
             NodeRequest::Policy => return self.queue_linearizable_read(id, ReadRequest::Policy),
             NodeRequest::ChangePolicy(change) => return self.change_policy(id, sender, change),
             NodeRequest::EndSessions(termination) => return self.end_sessions(id, termination),
             NodeRequest::VirtualNodes => return self.queue_linearizable_read(id, ReadRequest::VirtualNodes),
-            NodeRequest::Moves => self.state.controller_host.list_moves(&mut self.cx),
-            NodeRequest::SetFactor(change) => return self.change_replication_factor(id, sender, change),
+            NodeRequest::ListMoves => self.parts.controller_host.list_moves(&mut self.cx),
+            NodeRequest::SetReplicationFactor(change) => {
+                return self.change_replication_factor(id, sender, change);
+            }
             NodeRequest::Access(query) => return self.handle_access_query(id, sender, query),
             // A node whose state has diverged from the quorum's must not be the source of a backup.
             NodeRequest::Export(_, ExportRequest::Begin { .. })
-                if self.state.verdict.is_outvoted_and_replaceable(&self.cx) =>
+                if self.parts.verdict.is_outvoted_and_replaceable(&self.cx) =>
             {
                 self.cx.rejection_reply(Rejection::Unconfirmed)
             }
             NodeRequest::Export(export_id, request) => {
-                return self.state.exports.handle_request(&mut self.cx, id, export_id, request);
+                return self.parts.exports.handle_request(&mut self.cx, id, export_id, request);
             }
             NodeRequest::Enroll(request) => {
-                let active_members = self.state.member_tracker.active_members(&self.cx);
+                let active_members = self.parts.member_tracker.active_members(&self.cx);
                 answer_enrollment(&mut self.cx, &active_members, request)
             }
         };
@@ -189,13 +191,13 @@ impl Core<'_> {
         let is_idempotent = !matches!(submitted.proposal, Proposal::Command(_));
         if is_idempotent
             && let Rejection::NotLeader { leader: Some(leader), .. } = &rejection
-            && self.state.forwards.pending_count() < self.cx.config.limits.proposals_max
-            && !self.state.leaving.rejects_commands()
+            && self.parts.forwards.pending_count() < self.cx.config.limits.proposals_max
+            && !self.parts.leaving.rejects_commands()
         {
-            return self.state.forwards.forward(&mut self.cx, id, *leader, submitted);
+            return self.parts.forwards.forward(&mut self.cx, id, *leader, submitted);
         }
         // If a member has not registered its feature level, the leader asks for it, and the rejection becomes `Busy`.
-        let rejection = self.state.registrations.collect_registrations(&mut self.cx, rejection);
+        let rejection = self.parts.registrations.collect_if_missing(&mut self.cx, rejection);
         self.cx.reject_request(id, rejection);
     }
 
@@ -208,11 +210,11 @@ impl Core<'_> {
             let reply = Box::new(Reply::Unknown);
             return self.cx.send_to(from, PeerMessage::Forwarded { call, reply });
         }
-        let is_duplicate = !self.state.forwards.record_received_call(term, from, call);
+        let is_duplicate = !self.parts.forwards.record_received_call(term, from, call);
         if is_duplicate {
             return;
         }
-        let id = self.state.proposals.register_forwarded(from, call);
+        let id = self.parts.proposals.register_forwarded(from, call);
         // Only a member may forward the proposals of its clients.
         let authorization = if Rank::of(&self.cx, Caller::Node(from)) < Rank::Member {
             self.cx.emit_event(Event::MessageDenied { from });
@@ -228,9 +230,9 @@ impl Core<'_> {
         match authorization.and_then(|()| self.admit_proposal(&submitted.proposal)) {
             Ok(()) => self.queue_proposal(id, submitted),
             Err(rejection) => {
-                let rejection = self.state.registrations.collect_registrations(&mut self.cx, rejection);
+                let rejection = self.parts.registrations.collect_if_missing(&mut self.cx, rejection);
                 let reply = self.cx.rejection_reply(rejection);
-                self.state.proposals.answer(&mut self.cx, id, reply);
+                self.parts.proposals.answer(&mut self.cx, id, reply);
             }
         }
     }
@@ -252,30 +254,30 @@ impl Core<'_> {
         if soft_state.role != Role::Leader {
             return Err(self.cx.not_leader_rejection());
         }
-        if self.state.leaving.rejects_commands() {
+        if self.parts.leaving.rejects_commands() {
             return Err(Rejection::HandingOver);
         }
-        let pending_count = self.state.proposals.in_flight() + self.pending_growth_check_count();
+        let pending_count = self.parts.proposals.in_flight_count() + self.pending_growth_check_count();
         let free_slot_count = limits.proposals_max.saturating_sub(pending_count);
-        let has_slot = self.state.proposals.fairness.admit(self.cx.now, free_slot_count, proposal);
+        let has_slot = self.parts.proposals.fairness.admit(self.cx.now, free_slot_count, proposal);
         if !has_slot {
             return Err(Rejection::Busy);
         }
         // A new cluster first activates a version of the state machine.
-        if proposal.command().is_some() && !self.state.binary_versions.may_append_commands(&self.cx) {
+        if proposal.command().is_some() && !self.parts.binary_versions.may_append_commands(&self.cx) {
             return Err(Rejection::Busy);
         }
-        if has_nonempty_command(proposal) && !self.state.proposals.throttle.has_capacity() {
+        if has_nonempty_command(proposal) && !self.parts.proposals.throttle.can_hold_another() {
             return Err(Rejection::Busy);
         }
         self.check_accepts_changes()?;
-        check_level_raise(&self.cx, proposal)
+        check_feature_level_raise(&self.cx, proposal)
     }
 
     /// Returns an upper bound on the number of proposals for which the state machine has yet to say whether they grow the state.
     fn pending_growth_check_count(&self) -> usize {
-        if full_disk::rejects_growth(&self.cx, &self.state.snapshots) {
-            self.state.executor.read_only_backlog().requests
+        if full_disk::rejects_growth(&self.cx, &self.parts.snapshots) {
+            self.parts.executor.read_only_backlog().requests
         } else {
             0
         }
@@ -283,12 +285,12 @@ impl Core<'_> {
 
     /// Queues an admitted proposal. On a full disk, the state machine is first asked whether the command grows the state.
     fn queue_proposal(&mut self, id: RequestId, submitted: Submitted) {
-        if full_disk::rejects_growth(&self.cx, &self.state.snapshots)
+        if full_disk::rejects_growth(&self.cx, &self.parts.snapshots)
             && has_nonempty_command(&submitted.proposal)
         {
             self.call_read_only(id, ReadOnlyCall::Grows(submitted));
         } else {
-            self.state.proposals.push(&self.cx, id, submitted);
+            self.parts.proposals.push(&self.cx, id, submitted);
         }
     }
 
@@ -297,29 +299,30 @@ impl Core<'_> {
     /// The proposal is admitted once more, because the node may have lost its leadership while it waited for the state machine.
     pub(super) fn queue_unless_growing(&mut self, id: RequestId, submitted: Submitted) {
         let proposal = &submitted.proposal;
-        let log_limit_bytes = self.state.snapshots.command_limit();
-        let voters_limit_bytes = self.cx.command_limit();
+        let log_limit_bytes = self.parts.snapshots.command_bytes_max();
+        let voters_limit_bytes = self.cx.command_bytes_max();
         let limit_bytes = [log_limit_bytes, voters_limit_bytes].into_iter().flatten().min();
         let is_too_long = limit_bytes.is_some_and(|limit_bytes| to_u64(proposal.length()) > limit_bytes);
-        let grows_state = proposal.command().is_some_and(|command| self.host.grows(command));
+        let grows_state =
+            proposal.command().is_some_and(|command| self.state_machine_host.would_grow_state(command));
         let admission = self.admit_proposal(proposal);
         let rejection = if grows_state || is_too_long {
             // A *rival* is a voter that would lead better. This leader may soon resign in its favor, so the client should retry.
-            let is_handing_over = self.state.leadership.has_rival() || self.is_handing_over_with_full_store();
+            let is_handing_over = self.parts.leadership.has_rival() || self.is_handing_over_with_full_store();
             if is_handing_over { Rejection::HandingOver } else { Rejection::DiskFull }
         } else if let Err(rejection) = admission {
             rejection
         } else {
-            self.state.snapshots.charge_command(self.cx.last_index().next(), proposal.length());
-            return self.state.proposals.push(&self.cx, id, submitted);
+            self.parts.snapshots.charge_command(self.cx.last_index().next(), proposal.length());
+            return self.parts.proposals.push(&self.cx, id, submitted);
         };
         let reply = self.cx.rejection_reply(rejection);
-        self.state.proposals.answer(&mut self.cx, id, reply);
+        self.parts.proposals.answer(&mut self.cx, id, reply);
     }
 
     /// Returns whether a leader with a full store is transferring the leadership. Its successor may have free space.
     fn is_handing_over_with_full_store(&self) -> bool {
-        self.state.snapshots.is_store_full()
+        self.parts.snapshots.is_store_full()
             && self.cx.raft.as_ref().is_some_and(|raft| raft.is_handing_over())
     }
 

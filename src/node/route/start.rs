@@ -10,7 +10,7 @@ use crate::base::time::Instant;
 use crate::formation::{Formation, FormationState, Founding};
 use crate::node::context::Context;
 use crate::node::parts::node_core::Core;
-use crate::node::parts::state::State;
+use crate::node::parts::state::NodeParts;
 use crate::node::{Config, Durable, StartError, recovery, upgrades};
 use crate::raft::{BIRTH, Raft, Recovered, RecoveryError};
 
@@ -22,7 +22,7 @@ pub(in crate::node) fn build_parts(
     durable: &Durable,
     state_machine: &dyn StateMachine,
     now: Instant,
-) -> Result<(Context, State), StartError> {
+) -> Result<(Context, NodeParts), StartError> {
     let config = config.into_validated()?;
     if let Some(gossip) = &config.gossip {
         let empty_metadata = Vec::new();
@@ -36,7 +36,7 @@ pub(in crate::node) fn build_parts(
         return Err(superseded.into());
     }
     let formation = start_formation(&config, bootstrap_policy, durable.standing.clone(), seed, now)?;
-    let mut state = State::start(&config, &durable.logs, &durable.entries, state_machine.rules(), now);
+    let mut state = NodeParts::start(&config, &durable.logs, &durable.entries, state_machine.rules(), now);
     let database = state_machine.stored().map(|stored| stored.handle().clone());
     if let Some(database) = &database {
         database.check_directory()?;
@@ -69,8 +69,8 @@ impl Core<'_> {
             })?;
         }
         self.check_database(is_only_voter)?;
-        self.read_initial_deadline()?;
-        self.state.join.update_links_and_announcements(&mut self.cx);
+        self.read_initial_timer_deadline()?;
+        self.parts.join.update_links_and_announcements(&mut self.cx);
         Ok(())
     }
 
@@ -78,10 +78,14 @@ impl Core<'_> {
         // A cluster that has never had a leader is still new: it has only the initial snapshot, whose position is `BIRTH`.
         let is_new_cluster = recovered.snapshot.at == BIRTH && recovered.entries.is_empty();
         self.cx.bootstrapped_at = is_new_cluster.then_some(self.cx.now);
-        let supported_versions = &self.state.binary_versions.own;
+        let supported_versions = &self.parts.binary_versions.own;
         // This checks that the binary can replay the log, and completes a forced recovery if an operator has prepared one.
-        let recovered =
-            recovery::complete(&mut self.cx, self.host.machine_mut(), supported_versions, recovered)?;
+        let recovered = recovery::complete_if_planned(
+            &mut self.cx,
+            self.state_machine_host.state_machine_mut(),
+            supported_versions,
+            recovered,
+        )?;
         self.restore_at_start(recovered.snapshot.clone())?;
         upgrades::features::check_level_supported(&self.cx)?;
         self.start_raft(recovered)?;
@@ -93,9 +97,9 @@ impl Core<'_> {
 
     pub(super) fn start_raft(&mut self, recovered: Recovered) -> Result<(), RecoveryError> {
         // The state machine's initial state is needed only to bootstrap a cluster.
-        self.host.forget_initial_state();
+        self.state_machine_host.forget_initial_state();
         self.cx.access.track_entries(&recovered.entries);
-        self.state.sightings.load_coexistence(&recovered.entries);
+        self.parts.sightings.load_coexisting_members(&recovered.entries);
         self.cx.gate.log_end = match recovered.entries.last() {
             Some(last_entry) => last_entry.at,
             None => recovered.snapshot.at,
@@ -115,7 +119,7 @@ impl Core<'_> {
             // The executor, which calls the state machine, pulls committed entries at its own pace. So Raft must not push them.
             raft.disable_commit_outputs();
         }
-        self.state.for_each_part(|part| part.handle_raft_started(&mut self.cx));
+        self.parts.for_each_part(|part| part.handle_raft_started(&mut self.cx));
         Ok(())
     }
 }

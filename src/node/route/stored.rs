@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use crate::application::state_machine::DatabaseError;
-use crate::application::state_machine::stored::{DatabaseReader, Round};
+use crate::application::state_machine::stored::{DatabaseReader, MaintenanceResult};
 use crate::base::id::{LogIndex, NodeId};
 use crate::cluster_state::session::ClusterTime;
 use crate::node::parts::node_core::Core;
@@ -40,8 +40,8 @@ impl Core<'_> {
         let Some(database) = self.cx.jobs.database.clone() else { return Ok(()) };
         // The database is not trusted until the round below has found no gap.
         self.cx.lacks_state = true;
-        self.state.state_transfer.record_durable_snapshot(&self.cx);
-        let maintenance = self.state.state_transfer.begin_round(&mut self.cx);
+        self.parts.state_transfer.record_durable_snapshot(&self.cx);
+        let maintenance = self.parts.state_transfer.begin_round(&mut self.cx);
         let round = database.maintain(maintenance).map_err(DatabaseError::from)?;
         if is_only_voter && let Some(gap) = round.report.gap {
             return Err(DatabaseError::Gap(gap).into());
@@ -51,8 +51,8 @@ impl Core<'_> {
     }
 
     /// Passes a peer's message to the transfer of the database's state, or answers its request for a snapshot.
-    pub(super) fn handle_state_message(&mut self, from: NodeId, message: StateMessage) {
-        let Core { cx, state, .. } = self;
+    pub(super) fn handle_state_transfer_message(&mut self, from: NodeId, message: StateMessage) {
+        let Core { cx, parts: state, .. } = self;
         match message {
             StateMessage::Request(request_number, request) => {
                 state.state_transfer.handle_request(cx, from, request_number, request)
@@ -66,7 +66,7 @@ impl Core<'_> {
 
     /// Sends a member a snapshot at or after `index`. If there is none, builds one for the member's next request.
     fn send_snapshot_at_or_after(&mut self, to: NodeId, index: LogIndex) {
-        let Core { cx, state, .. } = self;
+        let Core { cx, parts: state, .. } = self;
         if !cx.is_leader() || !cx.is_member(to) || state.transfers.is_sending_to(to) {
             return;
         }
@@ -92,7 +92,7 @@ impl Core<'_> {
     ///
     /// The node keeps running. If the disk has failed, the next write fails too, and halts the node.
     pub(super) fn handle_unreadable_database(&mut self, reader: DatabaseReader, reason: String) {
-        let Core { cx, state, .. } = self;
+        let Core { cx, parts: state, .. } = self;
         cx.database.record_failure(cx.now, reader);
         cx.emit_event(Event::DatabaseUnreadable { reader, reason });
         match reader {
@@ -107,11 +107,11 @@ impl Core<'_> {
     }
 
     /// Handles the result of a round of maintenance. `None` means that its job could not run.
-    pub(super) fn handle_database_maintained(&mut self, round: Option<&Round>) {
+    pub(super) fn handle_database_maintained(&mut self, round: Option<&MaintenanceResult>) {
         // The node must report to its leader if the round changes whether it can lead, or the longest command that its disk accepts.
         let obstacle_before = self.leadership_obstacle();
         let command_limit_before = self.cx.database.resources.command_limit;
-        if let Some(Round { resources, .. }) = round {
+        if let Some(MaintenanceResult { resources, .. }) = round {
             self.cx.database.end_round(self.cx.now, *resources);
             if let Some(revoked_reader) = resources.dropped {
                 self.cx.emit_event(Event::ReaderDropped { reader: revoked_reader });
@@ -120,22 +120,22 @@ impl Core<'_> {
         // The default report requests nothing.
         let report = round.map(|round| round.report.clone()).unwrap_or_default();
         // While a snapshot is being restored, the round may have checked the database against the previous one.
-        let current_round = if self.is_replacing_state() { None } else { round };
-        let has_regained_state = self.state.state_transfer.end_round(&mut self.cx, current_round);
+        let current_round = if self.is_restoring_snapshot() { None } else { round };
+        let has_regained_state = self.parts.state_transfer.end_round(&mut self.cx, current_round);
         if has_regained_state {
             // The database stores when the next timer of the state machine is due.
             let stored_deadline = report.deadline.map(ClusterTime::at_or_after);
             self.cx.state_machine_deadline =
                 [self.cx.state_machine_deadline, stored_deadline].into_iter().flatten().min();
             let row_bytes = report.size;
-            self.state.audits.record_row_bytes(&self.cx, row_bytes);
+            self.parts.audits.record_row_bytes(&self.cx, row_bytes);
         }
         if self.leadership_obstacle() != obstacle_before
             || self.cx.database.resources.command_limit != command_limit_before
         {
-            self.state.leadership.schedule_review_now(&self.cx);
+            self.parts.leadership.schedule_review_now(&self.cx);
         }
-        let is_snapshot_in_progress = self.state.snapshots.task.is_some();
+        let is_snapshot_in_progress = self.parts.snapshots.task.is_some();
         if report.wants_snapshot && !is_snapshot_in_progress {
             self.force_snapshot();
         }

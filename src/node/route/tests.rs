@@ -113,7 +113,7 @@ fn entries_that_wait_for_the_next_step_are_not_applied_after_a_snapshot_that_con
 fn receiving(state: Bytes) -> Node<KeyValue> {
     let mut node = follower();
     let snapshot = Snapshot { state, ..parts_at(20).1 };
-    node.core.state.snapshots.task = Some(SnapshotTask::Receiving(id(2), Term::new(3), snapshot));
+    node.core.parts.snapshots.task = Some(SnapshotTask::Receiving(id(2), Term::new(3), snapshot));
     node
 }
 
@@ -137,7 +137,7 @@ fn snapshot_that_is_restored_during_an_election_is_installed_under_the_next_lead
     hear(&mut node, 5, Body::Heartbeat { commit: BIRTH.index, context: Bytes::new() });
     settle(&mut node);
     assert_eq!(node.indexes().unwrap().applied, snapshot.at.index);
-    assert!(node.core.state.snapshots.task.is_none());
+    assert!(node.core.parts.snapshots.task.is_none());
     node.assert_invariants();
 }
 
@@ -160,11 +160,11 @@ fn snapshot_that_waits_behind_an_unreadable_one_is_dropped() {
     for part in parts {
         told_by_2(&mut node, part);
     }
-    assert_eq!(node.core.state.transfers.received_bytes(), to_u64(next.state.len()));
+    assert_eq!(node.core.parts.transfers.received_bytes(), to_u64(next.state.len()));
     node.handle(node.core.cx.now, Input::SnapshotSaved);
     settle(&mut node);
-    assert_eq!(node.core.state.snapshots.refusal(), Some(NotReady::SnapshotUnreadable));
-    assert_eq!((node.core.cx.applied, node.core.state.transfers.received_bytes()), (BIRTH.index, 0));
+    assert_eq!(node.core.parts.snapshots.not_ready_reason(), Some(NotReady::SnapshotUnreadable));
+    assert_eq!((node.core.cx.applied, node.core.parts.transfers.received_bytes()), (BIRTH.index, 0));
 }
 
 #[test]
@@ -174,21 +174,21 @@ fn unreadable_snapshot_is_forgotten_only_when_the_log_reaches_it() {
     settle(&mut node);
     let mut previous = BIRTH;
     while previous.index < LogIndex::new(20) {
-        assert_eq!(node.core.state.snapshots.refusal(), Some(NotReady::SnapshotUnreadable));
+        assert_eq!(node.core.parts.snapshots.not_ready_reason(), Some(NotReady::SnapshotUnreadable));
         let at = Position { index: previous.index.next(), term: Term::new(3) };
         let entries = vec![Entry::of_command(at, Bytes::new())];
         hear(&mut node, 3, Body::Append { previous, entries, commit: at.index });
         settle(&mut node);
         previous = at;
     }
-    assert_eq!(node.core.state.snapshots.refusal(), None);
+    assert_eq!(node.core.parts.snapshots.not_ready_reason(), None);
 }
 
 #[test]
 fn leader_builds_a_snapshot_for_a_member_that_the_latest_one_does_not_list() {
     let requests: [fn(&mut Node<KeyValue>); 2] = [
         |node| node.core_mut().route_raft(raft::Output::SendSnapshot { to: id(2) }),
-        |node| node.core_mut().handle_state_message(id(2), StateMessage::WantsSnapshot(BIRTH.index)),
+        |node| node.core_mut().handle_state_transfer_message(id(2), StateMessage::WantsSnapshot(BIRTH.index)),
     ];
     for request in requests {
         let mut node = leader();
@@ -207,7 +207,7 @@ fn leader_builds_no_snapshot_for_a_node_that_is_not_a_member() {
     let mut node = leader();
     catch_up(&mut node);
     let applied = node.core.cx.applied;
-    node.core_mut().handle_state_message(id(3), StateMessage::WantsSnapshot(applied));
+    node.core_mut().handle_state_transfer_message(id(3), StateMessage::WantsSnapshot(applied));
     settle(&mut node);
     assert_eq!((node.core.cx.stats.snapshots_built, node.core.cx.stats.snapshots_sent), (0, 0));
 }
@@ -219,7 +219,7 @@ fn halted_node_builds_no_snapshot_and_reports_no_new_leader() {
     node.core_mut().halt(Halt::DatabaseFailed { reason: "broken".to_owned() });
     settle(&mut node);
     node.core_mut().force_snapshot();
-    assert!(node.core.state.snapshots.task.is_none());
+    assert!(node.core.parts.snapshots.task.is_none());
 
     let before = node.core.cx.soft_state();
     let body = Body::Heartbeat { commit: BIRTH.index, context: Bytes::new() };
@@ -234,11 +234,11 @@ fn failed_audit_begins_a_snapshot_unless_the_state_is_known_to_be_unreadable() {
     for unreadable in [None, Some(BIRTH.index)] {
         let mut node = leader();
         catch_up(&mut node);
-        node.core.state.snapshots.unreadable = unreadable;
+        node.core.parts.snapshots.unreadable = unreadable;
         let core = node.core_mut();
-        core.state.audits.begin_hashing(&mut core.cx, core.host.freeze(), None);
+        core.parts.audits.begin_hashing(&mut core.cx, core.state_machine_host.freeze(), None);
         node.core_mut().handle_audit_digest(None);
-        assert_eq!(node.core.state.snapshots.task.is_some(), unreadable.is_none());
+        assert_eq!(node.core.parts.snapshots.task.is_some(), unreadable.is_none());
     }
 }
 
@@ -249,9 +249,9 @@ fn leader_publishes_no_hash_of_a_state_that_a_snapshot_has_replaced() {
         catch_up(&mut node);
         let last = node.indexes().unwrap().last;
         let core = node.core_mut();
-        core.state.audits.begin_hashing(&mut core.cx, core.host.freeze(), None);
+        core.parts.audits.begin_hashing(&mut core.cx, core.state_machine_host.freeze(), None);
         if is_replaced {
-            core.state.audits.handle_snapshot_restored(&mut core.cx);
+            core.parts.audits.handle_snapshot_restored(&mut core.cx);
         }
         node.core_mut().handle_audit_digest(Some(StateDigest { hash: Some(7), length: 0, row_bytes: 0 }));
         settle(&mut node);
@@ -263,7 +263,7 @@ fn leader_publishes_no_hash_of_a_state_that_a_snapshot_has_replaced() {
 fn result_of_the_executor_without_a_task_applies_nothing() {
     let mut node = started();
     let applied = node.core.cx.applied;
-    node.core_mut().handle_executed(1);
+    node.core_mut().handle_task_end(1);
     assert_eq!(node.core.cx.applied, applied);
 }
 
@@ -282,14 +282,14 @@ fn end_of_sessions_that_is_declined_during_a_leadership_transfer_is_not_pending(
     let termination = Termination { sessions: vec![BIRTH.index], release: Release::AtExpiry };
     node.core_mut().end_sessions(RequestId::new(1), termination.clone());
     settle(&mut node);
-    assert_eq!(node.core.cx.access.in_flight(), 1);
+    assert_eq!(node.core.cx.access.unapplied_count(), 1);
     catch_up(&mut node);
 
     node.core.cx.handle_raft(raft::Input::HandOver(id(2)));
     node.core_mut().end_sessions(RequestId::new(2), termination);
     let replies = replies(settle(&mut node));
     assert_matches!(replies[..], [(2, Reply::Rejected(_))]);
-    assert_eq!(node.core.cx.access.in_flight(), 0);
+    assert_eq!(node.core.cx.access.unapplied_count(), 0);
 }
 
 /// A leader that has applied the creation of a topic with one partition, and has an entry that it has not applied.

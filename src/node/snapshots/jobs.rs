@@ -36,7 +36,7 @@ pub(in crate::node) struct Jobs {
     /// The job of the snapshot in progress, until the driver takes it. [`Frozen`] wraps a closure that returns bytes.
     pub(in crate::node) waiting_snapshot_job: Option<Frozen>,
     /// Other jobs that wait for the driver, such as exports and audits. Each works on a copy of the state.
-    pub(in crate::node) background: VecDeque<Work>,
+    pub(in crate::node) waiting_background_jobs: VecDeque<Work>,
     /// The database of a state machine that keeps its state on disk.
     pub(in crate::node) database: Option<DatabaseHandle>,
     /// The data of the [exports](crate::node::backup::exports) in progress, by export ID.
@@ -55,7 +55,7 @@ pub(in crate::node) struct Jobs {
 
 impl Jobs {
     pub(in crate::node) fn has_waiting_job(&self) -> bool {
-        self.waiting_snapshot_job.is_some() || !self.background.is_empty()
+        self.waiting_snapshot_job.is_some() || !self.waiting_background_jobs.is_empty()
     }
 
     /// Queues a job that drops the garbage and then runs `work`.
@@ -126,7 +126,7 @@ impl Jobs {
     }
 
     /// Keeps a value for the next snapshot job to drop.
-    pub(in crate::node) fn discard(&mut self, value: impl Send + 'static) {
+    pub(in crate::node) fn defer_drop(&mut self, value: impl Send + 'static) {
         self.garbage.push(Box::new(value));
     }
 
@@ -161,14 +161,15 @@ pub(in crate::node) fn assemble(chunks: Vec<Bytes>, checksum: u64) -> Option<Byt
 /// Decodes a snapshot. Errors are dropped: the node then decodes the snapshot itself, and reports the error.
 fn decode(snapshot: &[u8], decoder: Decoder, supported_versions: &Rules) -> Option<DecodedSnapshot> {
     // The version of the application that was active when the snapshot was taken, if the log had named one.
-    let active_version = ClusterState::rules_in(snapshot).ok()?;
+    let active_version = ClusterState::active_rules_in(snapshot).ok()?;
     if let Some(active_version) = active_version
         && supported_versions.check(&active_version).is_err()
     {
         return None;
     }
     let (cluster_state, machine_bytes) = ClusterState::restore(snapshot).ok()?;
-    let Ok(Ok(machine_state)) = catch_panic(|| decoder.decode(cluster_state.version(), machine_bytes)) else {
+    let Ok(Ok(machine_state)) = catch_panic(|| decoder.decode(cluster_state.active_version(), machine_bytes))
+    else {
         // The decoder has panicked or failed.
         return None;
     };

@@ -170,7 +170,7 @@ impl Snapshots {
     }
 
     /// Handles a log that has become full while the node runs. `free_log_bytes` is the space that is left for entries, if known.
-    pub(super) fn handle_full(&mut self, cx: &Context, free_log_bytes: Option<u64>) {
+    pub(super) fn handle_disk_full(&mut self, cx: &Context, free_log_bytes: Option<u64>) {
         self.is_wanted = true;
         self.is_store_full = true;
         self.was_log_full = true;
@@ -191,8 +191,8 @@ impl Snapshots {
     }
 
     /// Returns the length of the longest command for which a full log has space.
-    pub(super) fn command_limit(&self) -> Option<u64> {
-        self.space_budget.map(SpaceBudget::command_limit)
+    pub(super) fn command_bytes_max(&self) -> Option<u64> {
+        self.space_budget.map(SpaceBudget::command_bytes_max)
     }
 
     /// Charges a command to the space budget, unless it was already in the log when the disk became full.
@@ -225,7 +225,7 @@ impl Snapshots {
     }
 
     /// Shortens the delay before the next attempt if the disk is full, because an applied command may have shrunk the state.
-    pub(super) fn retry_soon_if_full(&mut self, now: Instant) {
+    pub(super) fn retry_soon_if_disk_full(&mut self, now: Instant) {
         if self.is_store_full
             && let Some(retry_at) = self.retry_at
         {
@@ -253,7 +253,7 @@ impl Snapshots {
     }
 
     /// Cancels the backoff after an unreadable state, so that a snapshot that an operator requests is tried at once.
-    pub(super) fn retry_unreadable(&mut self) {
+    pub(super) fn cancel_unreadable_backoff(&mut self) {
         if self.unreadable.is_some() {
             self.retry_at = None;
         }
@@ -263,7 +263,7 @@ impl Snapshots {
     pub(super) fn start_refusing_snapshots(&mut self, now: Instant, index: LogIndex, reason: NotReady) {
         let previous_backoff =
             self.refused_snapshot.as_ref().map_or(Duration::ZERO, |refused| refused.backoff);
-        let backoff = REFUSAL_BACKOFF.after(previous_backoff);
+        let backoff = REFUSAL_BACKOFF.delay_after(previous_backoff);
         self.refused_snapshot = Some(RefusedSnapshot { index, reason, until: now + backoff, backoff });
     }
 
@@ -272,7 +272,7 @@ impl Snapshots {
     }
 
     /// Returns why the last snapshot of a leader could not be used.
-    pub(super) fn refusal(&self) -> Option<NotReady> {
+    pub(super) fn not_ready_reason(&self) -> Option<NotReady> {
         self.refused_snapshot.as_ref().map(|refused| refused.reason.clone())
     }
 
@@ -310,7 +310,7 @@ impl Snapshots {
     }
 
     /// Begins a snapshot of a copy of the current state.
-    pub(super) fn build(&mut self, cx: &mut Context, frozen_copy: calls::FrozenCopy) {
+    pub(super) fn begin_build(&mut self, cx: &mut Context, frozen_copy: calls::FreezeResult) {
         let raft = cx.raft.as_ref().expect("no snapshot is due before Raft starts");
         self.retry_at = None;
         let at = raft.applied_position();
@@ -329,7 +329,7 @@ impl Snapshots {
     }
 
     /// Drops the large values that the node has discarded, in a job of its own, unless a snapshot is in progress.
-    pub(super) fn free_garbage(&mut self, cx: &mut Context) {
+    pub(super) fn drop_garbage_in_background(&mut self, cx: &mut Context) {
         if cx.has_garbage && self.task.is_none() {
             // Each job first drops the garbage, and this one does nothing else.
             let no_work = Bytes::new;
@@ -355,7 +355,7 @@ impl Snapshots {
         let is_as_large_as_failed = has_failed_before && snapshot.state.len() >= self.failed_state_bytes;
         let is_at_longest_backoff = self.backoff >= RETRY_BACKOFF.max;
         if self.is_store_full && is_as_large_as_failed && !is_at_longest_backoff {
-            cx.discard(snapshot.state.len(), snapshot);
+            cx.drop_in_job_if_large(snapshot.state.len(), snapshot);
             return self.postpone_snapshot(cx);
         }
         self.save(cx, snapshot, SnapshotTask::Saving);
@@ -402,7 +402,7 @@ impl Snapshots {
         let retained_count =
             cx.raft.as_ref().map_or(0, |raft| entries_to_retain(cx, raft, &snapshot, next_indexes));
         self.task = Some(SnapshotTask::Recording);
-        cx.gate.compact(snapshot.clone());
+        cx.gate.add_compaction(snapshot.clone());
         cx.handle_raft(raft::Input::Compact { at, membership, retained: retained_count });
         replace_latest(cx, snapshot);
     }
@@ -447,7 +447,7 @@ impl Snapshots {
     }
 
     fn postpone_snapshot(&mut self, cx: &Context) {
-        self.backoff = RETRY_BACKOFF.after(self.backoff);
+        self.backoff = RETRY_BACKOFF.delay_after(self.backoff);
         self.task = None;
         self.is_wanted = true;
         self.retry_at = Some(cx.now + self.backoff);
@@ -493,7 +493,7 @@ impl Part for Snapshots {
     fn handle_space_freed(&mut self, cx: &mut Context) {
         self.failed_state_bytes = 0;
         self.space_budget = None;
-        self.retry_soon_if_full(cx.now);
+        self.retry_soon_if_disk_full(cx.now);
         if self.latest_snapshot_proves_space(cx) {
             self.is_store_full = false;
         }
@@ -504,7 +504,7 @@ impl Part for Snapshots {
 fn replace_latest(cx: &mut Context, snapshot: Snapshot) {
     cx.jobs.promote_pending_checksum();
     if let Some(previous_snapshot) = cx.snapshot.replace(snapshot) {
-        cx.discard(previous_snapshot.state.len(), previous_snapshot);
+        cx.drop_in_job_if_large(previous_snapshot.state.len(), previous_snapshot);
     }
 }
 

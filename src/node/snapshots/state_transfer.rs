@@ -37,7 +37,7 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use crate::application::state_machine::CallError;
 use crate::application::state_machine::stored::{
-    DatabaseHandle, DatabaseReader, Maintenance, Round, ServeOptions, StateGap,
+    DatabaseHandle, DatabaseReader, MaintenanceInput, MaintenanceResult, ServeOptions, StateGap,
 };
 use crate::base::backoff::Backoff;
 use crate::base::id::{LogIndex, NodeId};
@@ -124,7 +124,7 @@ struct StateChunk {
     bytes: Bytes,
 }
 
-/// Serializes a request for a flight recording. It must be redacted like [`Round::request`], because a replay compares the two.
+/// Serializes a request for a flight recording. It must be redacted like [`MaintenanceResult::request`], because a replay compares the two.
 fn serialize_request<S: Serializer>(request: &Bytes, serializer: S) -> Result<S::Ok, S::Error> {
     payload::plain(request, serializer)
 }
@@ -144,7 +144,7 @@ impl StateTransfer {
     }
 
     /// Returns whether the database has the state and is not ahead of the applied index, so that it may be read.
-    pub(in crate::node) fn is_current(&self, cx: &Context) -> bool {
+    pub(in crate::node) fn is_database_readable(&self, cx: &Context) -> bool {
         !cx.lacks_state && self.database_index <= cx.applied
     }
 
@@ -154,12 +154,12 @@ impl StateTransfer {
             self.checkpoint_index = snapshot.at.index;
         }
         if cx.lacks_state {
-            self.maintain_soon(cx);
+            self.schedule_round_now(cx);
         }
     }
 
     /// Begins a round as soon as possible.
-    pub(in crate::node) fn maintain_soon(&mut self, cx: &Context) {
+    pub(in crate::node) fn schedule_round_now(&mut self, cx: &Context) {
         self.next_round_at = cx.now;
     }
 
@@ -167,11 +167,11 @@ impl StateTransfer {
         if !cx.has_database || cx.raft.is_none() || self.running_round.is_some() {
             return None;
         }
-        Some(if cx.database.is_round_due() { cx.now } else { self.next_round_at })
+        Some(if cx.database.needs_early_round() { cx.now } else { self.next_round_at })
     }
 
     /// Marks the next round as running, and returns the input of its job.
-    pub(in crate::node) fn begin_round(&mut self, cx: &mut Context) -> Maintenance {
+    pub(in crate::node) fn begin_round(&mut self, cx: &mut Context) -> MaintenanceInput {
         // Until a restored snapshot is durable, the database must stay as it is: a restart would need the previous state.
         let is_snapshot_durable = self.checkpoint_index >= cx.applied;
         let should_check_state = cx.lacks_state && is_snapshot_durable;
@@ -183,7 +183,7 @@ impl StateTransfer {
             None
         };
         cx.database.begin_round();
-        Maintenance {
+        MaintenanceInput {
             now: cx.now,
             feature_level: cx.metadata().feature_level(),
             durable_snapshot_index: self.checkpoint_index,
@@ -194,7 +194,7 @@ impl StateTransfer {
     }
 
     /// Ends a round, which is `None` if its job could not run. Returns whether the node has its state again.
-    pub(in crate::node) fn end_round(&mut self, cx: &mut Context, round: Option<&Round>) -> bool {
+    pub(in crate::node) fn end_round(&mut self, cx: &mut Context, round: Option<&MaintenanceResult>) -> bool {
         let round_kind = self.running_round.take();
         if round_kind != Some(RoundKind::Check) {
             return false;
@@ -224,8 +224,8 @@ impl StateTransfer {
     }
 
     /// Schedules the next request after a round that has found a gap. Begins the transfer if there is none.
-    fn continue_transfer(&mut self, cx: &mut Context, round: &Round, gap: StateGap) {
-        let Round { report, resources, request } = round;
+    fn continue_transfer(&mut self, cx: &mut Context, round: &MaintenanceResult, gap: StateGap) {
+        let MaintenanceResult { report, resources, request } = round;
         let transfer = self.transfer.get_or_insert_with(|| {
             cx.emit_event(Event::FetchingState(gap));
             // An unfinished copy on the disk is resumed after a restart.
@@ -272,7 +272,7 @@ impl StateTransfer {
     }
 
     /// Sends the request of the transfer, if that is due.
-    fn send_request(&mut self, cx: &mut Context) {
+    fn send_request_if_due(&mut self, cx: &mut Context) {
         let Some(transfer) = &mut self.transfer else { return };
         let is_due = transfer.next_send_at.is_some_and(|due_at| due_at <= cx.now);
         if !is_due {
@@ -344,7 +344,7 @@ impl StateTransfer {
         if !cx.is_member(from) || cx.lacks_state || self.reading_requests.contains_key(&from) {
             return;
         }
-        cx.record_fetch(from);
+        cx.record_state_request(from);
         let is_repeated_request = self.served_requests.get(&from) == Some(&request_number);
         if is_repeated_request {
             let probe = Bytes::new();
@@ -356,9 +356,9 @@ impl StateTransfer {
             cx.config.limits.snapshot_part_bytes.saturating_mul(PARTS_PER_CHUNK).min(CHUNK_BYTES_MAX);
         let copy_id = cx.seed.stream("state copy", cx.now.as_nanos()).draw();
         let options = ServeOptions {
-            to: from,
-            bytes: to_usize(chunk_bytes).max(1),
-            is_latest: has_latest_state(cx),
+            receiver_id: from,
+            target_bytes: to_usize(chunk_bytes).max(1),
+            has_latest_state: has_latest_state(cx),
             copy_id,
         };
         let result_if_not_run = JobResult::ChunkRead { to: from, chunk: Bytes::new() };
@@ -439,7 +439,7 @@ fn spawn_database_job(
 ) {
     let Some(database) = cx.jobs.database.clone() else { return };
     let job = move || work(&database).unwrap_or_else(|error| JobResult::DatabaseFailed(error.message));
-    cx.jobs.background.push_back(Work::on_copy(result_if_not_run, job));
+    cx.jobs.waiting_background_jobs.push_back(Work::on_state_copy(result_if_not_run, job));
 }
 
 impl Part for StateTransfer {
@@ -449,7 +449,7 @@ impl Part for StateTransfer {
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
-        self.send_request(cx);
+        self.send_request_if_due(cx);
         if self.next_round_due_at(cx).is_some_and(|due_at| due_at <= cx.now) {
             let maintenance = self.begin_round(cx);
             let result_if_not_run = JobResult::DatabaseMaintained(None);
@@ -532,7 +532,7 @@ mod tests {
         let mut transfer = StateTransfer { checkpoint_index: cx.applied, ..StateTransfer::default() };
         cx.lacks_state = true;
         for gap in [Some(StateGap::Ahead), None] {
-            let mut round = Round::default();
+            let mut round = MaintenanceResult::default();
             round.report.gap = gap;
             transfer.begin_round(&mut cx);
             assert_eq!(transfer.end_round(&mut cx, Some(&round)), gap.is_none());

@@ -177,14 +177,14 @@ fn node_with_full_disk_accepts_only_commands_that_shrink_state() {
     );
     assert_matches!(execute(&mut node, delete.clone()), Some(Reply::Done { .. }));
     assert_eq!(node.halted(), None, "it does without a snapshot that fails");
-    assert!(node.core.state.snapshots.deadline(&node.core.cx).is_some(), "it tries again");
+    assert!(node.core.parts.snapshots.deadline(&node.core.cx).is_some(), "it tries again");
     // As if it was time for that, and the state had been longer before.
-    node.core.state.snapshots.retry_at = None;
-    node.core.state.snapshots.failed_state_bytes = 0;
+    node.core.parts.snapshots.retry_at = None;
+    node.core.parts.snapshots.failed_state_bytes = 0;
     node.core_mut().begin_snapshot_if_due();
     settle(&mut node);
     assert_matches!(execute(&mut node, put), Some(Reply::Done { .. }), "there was room for a snapshot");
-    node.core.state.snapshots.is_wanted = true;
+    node.core.parts.snapshots.is_wanted = true;
     execute(&mut node, delete);
     assert_matches!(node.halted(), Some(Halt::SnapshotFailed { .. }), "the disk is full again");
 }
@@ -211,7 +211,7 @@ fn older_snapshot_does_not_replace_the_latest_one() {
     let mut node = leader_with_learner();
     write(&mut node);
     let latest = node.core.cx.snapshot.clone();
-    node.core.state.snapshots.compact_with(&mut node.core.cx, formed().snapshot.unwrap(), &SortedMap::new());
+    node.core.parts.snapshots.compact_with(&mut node.core.cx, formed().snapshot.unwrap(), &SortedMap::new());
     assert_eq!(node.core.cx.snapshot, latest);
     assert_eq!(node.poll(), None);
 }
@@ -230,7 +230,7 @@ fn node_has_no_image_until_the_driver_takes_the_snapshot_job() {
 #[test]
 fn snapshot_of_an_unsupported_version_is_joined_but_not_decoded() {
     let mut cluster_state = ClusterState::default();
-    let activate = ControlEntry::InForce(RulesInForce::new("store", 2)).seal(ClusterTime::default());
+    let activate = ControlEntry::InForce(RulesInForce::new("store", 2)).encode_at(ClusterTime::default());
     cluster_state.apply(BIRTH, &activate, |_| unreachable!("it has no command"));
     let state = cluster_state.snapshot(b"state");
     let checksum = xxhash_rust::xxh3::xxh3_64(&state);

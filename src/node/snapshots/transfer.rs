@@ -332,7 +332,7 @@ impl Transfers {
 
     fn discard_incoming(&mut self, cx: &mut Context) {
         if let Some(incoming) = self.incoming.take() {
-            cx.discard(incoming.state.length, incoming.state);
+            cx.drop_in_job_if_large(incoming.state.length, incoming.state);
         }
     }
 
@@ -345,7 +345,7 @@ impl Transfers {
         chunk: IncomingChunk,
     ) {
         let IncomingChunk { meta, offset, bytes } = chunk;
-        match admit_snapshot(cx, join_state, snapshots, from, &meta) {
+        match check_acceptable(cx, join_state, snapshots, from, &meta) {
             Ok(()) => {}
             Err(Refusal::SnapshotBehind) => {
                 let received_bytes = 0;
@@ -413,7 +413,7 @@ impl Transfers {
         }
         let from = *from;
         let meta = meta.clone();
-        if let Err(refusal) = admit_snapshot(cx, join_state, snapshots, from, &meta) {
+        if let Err(refusal) = check_acceptable(cx, join_state, snapshots, from, &meta) {
             if refusal == Refusal::SnapshotBehind {
                 acknowledge_unneeded(cx, from, &meta, meta.length);
             }
@@ -512,7 +512,7 @@ fn probe_timeout(cx: &Context) -> Duration {
 /// Frees the state of an ended transfer, unless the latest snapshot shares it.
 fn discard_outgoing(cx: &mut Context, outgoing: OutgoingTransfer) {
     if cx.snapshot.as_ref().is_none_or(|latest| latest.at != outgoing.meta.at) {
-        cx.discard(outgoing.meta.length, outgoing.state);
+        cx.drop_in_job_if_large(outgoing.meta.length, outgoing.state);
     }
 }
 
@@ -526,7 +526,7 @@ pub(in crate::node) fn oversized_snapshot<'a>(
 ) -> Option<&'a SnapshotMeta> {
     let SnapshotMessage::Part { parcel: meta, .. } = message else { return None };
     let is_oversized = meta.length > cx.config.limits.snapshot_state_bytes_max;
-    if is_oversized && admit_snapshot(cx, join_state, snapshots, from, meta).is_ok() {
+    if is_oversized && check_acceptable(cx, join_state, snapshots, from, meta).is_ok() {
         Some(meta)
     } else {
         None
@@ -534,7 +534,7 @@ pub(in crate::node) fn oversized_snapshot<'a>(
 }
 
 /// Checks that this node may accept a snapshot: as a Raft follower, or as a node that is joining the cluster.
-fn admit_snapshot(
+fn check_acceptable(
     cx: &Context,
     join_state: &JoinState,
     snapshots: &Snapshots,

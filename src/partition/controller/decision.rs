@@ -3,7 +3,7 @@
 //! One function computes the decision, a [`Verdict`], for both the action and its explanation, so the two cannot differ.
 //!
 //! A *claimant* is a process that sends heartbeats under a node's ID, but is not the one that the metadata has registered.
-//! A [`Watch`] is what the controller remembers of a node. A `token` identifies a disk, and a `boot` identifies one
+//! A [`NodeWatch`] is what the controller remembers of a node. A `token` identifies a disk, and a `boot` identifies one
 //! start of a process. A *fenced* node is in no ISR and leads no partition, as in Kafka. The `hint` of an observation is the
 //! state of the node in SWIM.
 //!
@@ -16,7 +16,7 @@ use super::Controller;
 use super::explanation::Explanation;
 use super::heartbeat::{Life, NodeObservation};
 use super::verdict::Verdict;
-use super::watch::{HeartbeatSender, Watch};
+use super::watch::{HeartbeatSender, NodeWatch};
 use crate::base::backoff::Backoff;
 use crate::base::id::{NodeId, TopicId};
 use crate::base::time::Instant;
@@ -36,7 +36,7 @@ impl Controller {
         metadata: &Metadata,
         observation: NodeObservation,
     ) -> Verdict {
-        let empty_watch = Watch::default();
+        let empty_watch = NodeWatch::default();
         let watch = self.watches.get(&node).unwrap_or(&empty_watch);
         let claimant = self.valid_claimant(now, watch, observation);
         let Some(record) = metadata.node(node) else {
@@ -49,7 +49,7 @@ impl Controller {
         if let Some(claimant) = claimant {
             // Only one process at a time can lock a disk, so a claimant with the same disk proves that the registered
             // process is gone.
-            let has_same_disk = claimant.process().token == record.token;
+            let has_same_disk = claimant.process().disk_token == record.token;
             // Two live processes with different disks use the same node ID.
             let is_duplicate_id = !has_same_disk
                 && watch
@@ -86,12 +86,12 @@ impl Controller {
     fn valid_claimant<'a>(
         &self,
         now: Instant,
-        watch: &'a Watch,
+        watch: &'a NodeWatch,
         observation: NodeObservation,
     ) -> Option<&'a HeartbeatSender> {
         let claimant = watch.claimant.as_ref()?;
         // The member directory lists the token of the node's disk. A late heartbeat from another disk is ignored.
-        let has_listed_disk = observation.token.is_none_or(|token| token == claimant.process().token);
+        let has_listed_disk = observation.token.is_none_or(|token| token == claimant.process().disk_token);
         let is_valid = self.has_recent_heartbeat_from(now, claimant)
             && has_listed_disk
             && !claimant.heartbeat.is_leaving;
@@ -107,7 +107,7 @@ impl Controller {
         &self,
         now: Instant,
         record: &NodeRecord,
-        watch: &Watch,
+        watch: &NodeWatch,
         swim_state: Option<Life>,
     ) -> Verdict {
         let Some(sender) = &watch.registered_sender else { return Verdict::Away };
@@ -138,7 +138,7 @@ impl Controller {
         &self,
         now: Instant,
         record: &NodeRecord,
-        watch: &Watch,
+        watch: &NodeWatch,
         is_member: bool,
         swim_state: Option<Life>,
     ) -> Verdict {
@@ -179,7 +179,7 @@ impl Controller {
     }
 
     /// Returns the time since the last heartbeat, or since this controller started if that is later.
-    pub(super) fn silent_for(&self, now: Instant, watch: &Watch) -> Duration {
+    pub(super) fn silent_for(&self, now: Instant, watch: &NodeWatch) -> Duration {
         let silent_since = match watch.last_heartbeat_at() {
             Some(received_at) => received_at.max(self.observing_since),
             None => self.observing_since,
@@ -188,7 +188,7 @@ impl Controller {
     }
 
     /// Returns the hold time: how long a fenced node must send heartbeats before it is unfenced.
-    pub(super) fn unfence_hold_for(&self, now: Instant, record: &NodeRecord, watch: &Watch) -> Duration {
+    pub(super) fn unfence_hold_for(&self, now: Instant, record: &NodeRecord, watch: &NodeWatch) -> Duration {
         let settings = &self.settings;
         let fencing_half_life = settings.calm;
         let recent_fencing_count = watch.recent_fencing_count(now, fencing_half_life);
@@ -210,7 +210,7 @@ impl Controller {
         metadata: &Metadata,
         observe: &dyn Fn(NodeId) -> NodeObservation,
     ) -> Explanation {
-        let empty_watch = Watch::default();
+        let empty_watch = NodeWatch::default();
         let watch = self.watches.get(&node).unwrap_or(&empty_watch);
         let record = metadata.node(node);
         let observation = observe(node);

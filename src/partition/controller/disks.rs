@@ -187,7 +187,7 @@ impl Disks {
             }
         }
         self.backoffs.retain(|(_, target), backoff| {
-            if backoff.record_version != record_version(*target, metadata) {
+            if backoff.record_version != node_record_version(*target, metadata) {
                 return false;
             }
             if now < backoff.until {
@@ -263,7 +263,7 @@ impl Disks {
     }
 
     /// Returns whether the reports that a copy from `source` to `target` needs have arrived.
-    pub(super) fn has_reports(
+    pub(super) fn has_reports_for_copy(
         &self,
         id: PartitionId,
         source: NodeId,
@@ -276,7 +276,12 @@ impl Disks {
     }
 
     /// Returns what is known to prevent a copy from `source` to `target`.
-    pub(super) fn obstacle(&self, id: PartitionId, source: NodeId, target: NodeId) -> Option<MoveObstacle> {
+    pub(super) fn copy_obstacle(
+        &self,
+        id: PartitionId,
+        source: NodeId,
+        target: NodeId,
+    ) -> Option<MoveObstacle> {
         if self.is_leader_log_damaged(id) {
             return Some(MoveObstacle::Damaged);
         }
@@ -292,7 +297,7 @@ impl Disks {
     }
 
     /// Counts a partition against the free space of a node.
-    pub(super) fn reserve(&mut self, id: PartitionId, target: NodeId) {
+    pub(super) fn reserve_space(&mut self, id: PartitionId, target: NodeId) {
         let partition_bytes = self.partition_bytes(id);
         if let Some(disk) = self.nodes.get_mut(&target) {
             disk.pending_bytes = disk.pending_bytes.saturating_add(partition_bytes);
@@ -301,7 +306,7 @@ impl Disks {
 
     /// Records that a copy is being proposed. The next query includes it.
     pub(super) fn begin_copy(&mut self, now: Instant, id: PartitionId, source: NodeId, target: NodeId) {
-        self.reserve(id, target);
+        self.reserve_space(id, target);
         if let Some(backoff) = self.backoffs.get_mut(&(source, target)) {
             backoff.retry = Retry::Started;
         }
@@ -321,12 +326,12 @@ impl Disks {
             if has_retry_left && self.is_overcommitted(target) { Retry::Allowed } else { Retry::Forbidden };
         self.backoffs.insert(
             (source, target),
-            CopyBackoff { until, record_version: record_version(target, metadata), retry },
+            CopyBackoff { until, record_version: node_record_version(target, metadata), retry },
         );
     }
 
     /// Iterates over the new replicas of a partition that are not in sync, each with the time at which it last grew.
-    pub(super) fn copies_of(
+    pub(super) fn copies_in_progress(
         &self,
         id: PartitionId,
         partition: &Partition,
@@ -336,7 +341,7 @@ impl Disks {
             .filter_map(move |target| self.copies.get(&(id, target)).map(|copy| (target, copy.advanced_at)))
     }
 
-    pub(super) fn progress(&self, id: PartitionId, partition: &Partition) -> MoveProgress {
+    pub(super) fn move_progress(&self, id: PartitionId, partition: &Partition) -> MoveProgress {
         let partition_bytes = self.partition_bytes(id);
         let mut copied_bytes = 0_u64;
         let mut total_bytes = 0_u64;
@@ -397,6 +402,6 @@ impl Disks {
 }
 
 /// Returns the log index at which a node's record in the metadata last changed.
-fn record_version(node: NodeId, metadata: &Metadata) -> Option<LogIndex> {
+fn node_record_version(node: NodeId, metadata: &Metadata) -> Option<LogIndex> {
     metadata.node(node).map(|node_record| node_record.changed)
 }

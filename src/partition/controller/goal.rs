@@ -26,15 +26,15 @@ pub(super) struct Goal {
 }
 
 /// A goal, with the metadata that it is compared with.
-pub(super) struct Comparison<'a> {
+pub(super) struct GoalComparison<'a> {
     pub(super) goal: &'a Goal,
     pub(super) metadata: &'a Metadata,
     racks: Racks<'a>,
 }
 
 impl Goal {
-    pub(super) fn compare_with<'a>(&'a self, metadata: &'a Metadata) -> Comparison<'a> {
-        Comparison { goal: self, metadata, racks: Racks::of(metadata) }
+    pub(super) fn compare_with<'a>(&'a self, metadata: &'a Metadata) -> GoalComparison<'a> {
+        GoalComparison { goal: self, metadata, racks: Racks::of(metadata) }
     }
 
     /// Returns whether the replica on `node` is out of sync and will not catch up soon, so that a move could not complete.
@@ -43,7 +43,7 @@ impl Goal {
     }
 }
 
-impl Comparison<'_> {
+impl GoalComparison<'_> {
     /// Returns why the controller has to move a partition. A partition that is being reassigned is assessed by its target.
     pub(super) fn move_reason(&self, id: PartitionId, partition: &Partition) -> Option<MoveReason> {
         // Without a leader there is nothing to copy from.

@@ -6,7 +6,7 @@
 //! The *preferred leader* of a partition is its first replica. A *failback* returns the leadership to that replica. A *review* is
 //! one reconciliation pass of the controller, and a node's *watch* is what the controller remembers of that node.
 
-use super::watch::Watch;
+use super::watch::NodeWatch;
 use super::{Controller, FitnessReport, LeaderRebalance};
 use crate::base::backoff::Backoff;
 use crate::base::id::{NodeId, PartitionId};
@@ -27,7 +27,7 @@ impl Controller {
     /// Records what the nodes report about their fitness to lead.
     pub(crate) fn record_fitness(&mut self, now: Instant, fitness_of: &dyn Fn(NodeId) -> FitnessReport) {
         let failback_delay = self.settings.beat_interval.saturating_mul(FAILBACK_HEARTBEATS);
-        for (node, Watch { fitness, unfit_periods, .. }) in &mut self.watches {
+        for (node, NodeWatch { fitness, unfit_periods, .. }) in &mut self.watches {
             *fitness = fitness_of(*node);
             let backoff_reset_delay = self.settings.calm;
             let backoff_reset_at = unfit_periods.ineligible_until + backoff_reset_delay;
@@ -113,7 +113,7 @@ impl Controller {
                 examined_count += 1;
                 rebalance.last_examined = Some(id);
                 let Some(partition) = metadata.partition(id) else { continue };
-                if let Some(command) = completion_command(id, partition, metadata) {
+                if let Some(command) = reassignment_completion_command(id, partition, metadata) {
                     rebalance.leads_all_preferred = false;
                     commands.push(command);
                     continue;
@@ -197,7 +197,11 @@ fn is_draining(node: NodeId, metadata: &Metadata) -> bool {
 ///
 /// On each change of a partition, the metadata checks for a complete reassignment first and elects a leader afterwards. So such
 /// a reassignment completes only with the next change. Starting it again with the same target is that change.
-fn completion_command(id: PartitionId, partition: &Partition, metadata: &Metadata) -> Option<Command> {
+fn reassignment_completion_command(
+    id: PartitionId,
+    partition: &Partition,
+    metadata: &Metadata,
+) -> Option<Command> {
     let target = &partition.reassignment.as_ref()?.target;
     if *target != partition.in_sync {
         return None;
@@ -211,7 +215,7 @@ fn completion_command(id: PartitionId, partition: &Partition, metadata: &Metadat
 }
 
 /// Returns whether a node is active, and has been fit for long enough to get a leadership.
-fn is_fit_and_active(now: Instant, node: NodeId, watch: &Watch, metadata: &Metadata) -> bool {
+fn is_fit_and_active(now: Instant, node: NodeId, watch: &NodeWatch, metadata: &Metadata) -> bool {
     let is_fit = watch.unfit_periods.since.is_none() && watch.unfit_periods.ineligible_until <= now;
     let is_active = watch.active_for(now).is_some();
     is_fit && is_active && metadata.node(node).is_some()

@@ -117,8 +117,8 @@ pub type Sight = NodeObservation;
 
 use self::disks::Disks;
 use self::progress::MoverState;
-use self::verdict::seems_failed;
-use self::watch::Watch;
+use self::verdict::is_from_failure_detection;
+use self::watch::NodeWatch;
 use super::metadata::{Command, Delta, Metadata, NodeState, Outcome, Refusal};
 use super::planner::steps;
 use crate::base::id::{LogIndex, NodeId, PartitionId};
@@ -294,7 +294,7 @@ pub struct Controller {
     /// Time of the last review.
     reviewed_at: Instant,
     /// What the controller has observed of each node: its heartbeats, its fencings, and whether it is fit to lead.
-    watches: SortedMap<NodeId, Watch>,
+    watches: SortedMap<NodeId, NodeWatch>,
     /// Commands in progress.
     pending_commands: SortedMap<Subject, PendingCommand>,
     /// Times of the recent fencings of nodes that seemed to have failed, oldest first.
@@ -373,7 +373,7 @@ impl Controller {
             let watch = self.watches.entry(*node).or_default();
             let fencing_count_half_life = self.settings.calm;
             watch.record_fencing(now, fencing_count_half_life);
-            if seems_failed(*reason) {
+            if is_from_failure_detection(*reason) {
                 self.recent_fencings.push_back(now);
             }
         }
@@ -465,7 +465,7 @@ impl Controller {
         commands.extend(self.move_leaders(now, metadata));
         // This only looks for repairs. `move_replicas` turns them into commands.
         self.reconcile_partitions(now, metadata, observe_node);
-        commands.extend(self.submit_plan(now, metadata));
+        commands.extend(self.next_submission_command(now, metadata));
         commands.extend(self.move_replicas(now, metadata));
         // Drop each command whose subject already has a command in progress, and record the others as in progress.
         commands.retain(|command| self.try_track_command(now, command));
@@ -475,7 +475,7 @@ impl Controller {
     /// Records since when each node has been in its current state, and forgets the unregistered nodes that are silent.
     fn update_watches(&mut self, now: Instant, metadata: &Metadata) {
         for (node, node_record) in metadata.nodes() {
-            self.watches.entry(node).or_default().update_state(now, node_record);
+            self.watches.entry(node).or_default().update_from_record(now, node_record);
         }
         self.watches.retain(|node, watch| metadata.node(*node).is_some() || watch.has_recent_heartbeat(now));
     }

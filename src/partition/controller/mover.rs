@@ -107,7 +107,7 @@ impl Controller {
                 let damage_timeout = self.settings.beat_interval.saturating_mul(DAMAGE_TIMEOUT_HEARTBEATS);
                 stall_timeout = stall_timeout.min(damage_timeout);
             }
-            let failed_copy = self.disks.copies_of(*id, partition).find(|(node, last_grown_at)| {
+            let failed_copy = self.disks.copies_in_progress(*id, partition).find(|(node, last_grown_at)| {
                 let stalled_since = self.observing_since.max(*last_grown_at);
                 self.disks.is_overcommitted(*node)
                     || stalled_since + stall_timeout <= self.moves.metadata_current_at(now)
@@ -124,7 +124,7 @@ impl Controller {
             {
                 self.disks.back_off(source, failed_node, now + self.settings.plan_patience, metadata);
             }
-            self.moves.abandon(*id);
+            self.moves.abandon_reassignment(*id);
             commands.push(command);
             if commands.len() == REASSIGNMENTS_PER_REVIEW_MAX {
                 break;
@@ -237,7 +237,7 @@ impl Controller {
                 return false;
             };
             if admitted_count == REASSIGNMENTS_PER_REVIEW_MAX
-                || new_replicas.iter().any(|node| self.disks.obstacle(id, leader, *node).is_some())
+                || new_replicas.iter().any(|node| self.disks.copy_obstacle(id, leader, *node).is_some())
             {
                 return false;
             }
@@ -247,7 +247,7 @@ impl Controller {
             }
             true
         };
-        let schedule = steps::select(candidate_steps, self.settings.limits, &mut try_admit);
+        let schedule = steps::select_steps(candidate_steps, self.settings.limits, &mut try_admit);
         schedule.start
     }
 
@@ -285,7 +285,7 @@ impl Controller {
             let Some(reassignment) = &partition.reassignment else { continue };
             let progress = match reassignment_obstacle(partition, metadata, &self.disks) {
                 Some(obstacle) => MoveProgress::Blocked(obstacle),
-                None => self.disks.progress(id, partition),
+                None => self.disks.move_progress(id, partition),
             };
             listed_partitions.insert(id);
             moves.push(describe(id, &reassignment.original, &reassignment.target, progress));

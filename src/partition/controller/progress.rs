@@ -174,7 +174,7 @@ impl MoverState {
     }
 
     /// Records that a reassignment has failed. If the partition still has to move, the next search finds another way.
-    pub(super) fn abandon(&mut self, id: PartitionId) {
+    pub(super) fn abandon_reassignment(&mut self, id: PartitionId) {
         self.repairs.remove(&id);
         self.exclude_from_plan(id);
     }

@@ -24,25 +24,25 @@ const SEARCH_INTERVAL_HEARTBEATS: u32 = 10;
 
 impl Controller {
     /// Makes the driver run all further searches, which otherwise run inside the review.
-    pub(crate) fn delegate_searches(&mut self) {
+    pub(crate) fn delegate_repair_searches(&mut self) {
         if self.moves.search == SearchState::Inline {
             self.moves.search = SearchState::Idle;
         }
     }
 
     /// Discards the repairs, and looks for new ones in the next review.
-    pub(crate) fn restart_search(&mut self, now: Instant) {
+    pub(crate) fn restart_repair_search(&mut self, now: Instant) {
         self.moves.discard_repairs(now);
     }
 
     /// Returns whether the driver should run a search.
-    pub(crate) fn wants_search(&self) -> bool {
+    pub(crate) fn wants_repair_search(&self) -> bool {
         self.moves.search == SearchState::Requested
     }
 
     /// Returns the input of the requested search, if there is one, and marks that search as running.
-    pub(crate) fn take_search(&mut self, metadata: &Metadata) -> Option<Search> {
-        if !self.wants_search() {
+    pub(crate) fn take_repair_search(&mut self, metadata: &Metadata) -> Option<Search> {
+        if !self.wants_repair_search() {
             return None;
         }
         self.moves.search = SearchState::Running;
@@ -50,7 +50,7 @@ impl Controller {
             goal: self.moves.goal.clone(),
             disks: self.disks.clone(),
             skipped_by_plan: self.moves.skipped_by_plan(),
-            metadata: metadata.share(),
+            metadata: metadata.shallow_copy(),
         })
     }
 
@@ -97,7 +97,7 @@ impl Controller {
         metadata: &Metadata,
         observe_node: &dyn Fn(NodeId) -> NodeObservation,
     ) {
-        let goal = self.goal(now, metadata, observe_node);
+        let goal = self.derive_goal(now, metadata, observe_node);
         let have_evacuations_changed = goal.evacuating != self.moves.goal.evacuating;
         let has_new_plan = metadata.last_plan() != self.moves.last_plan;
         if have_evacuations_changed || has_new_plan {
@@ -133,7 +133,7 @@ impl Controller {
     }
 
     /// Derives the placement goal from the current state of the nodes.
-    fn goal(
+    fn derive_goal(
         &self,
         now: Instant,
         metadata: &Metadata,

@@ -12,12 +12,12 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::disks::Disks;
-use super::goal::{Comparison, Goal};
+use super::goal::{Goal, GoalComparison};
 use super::moves::MoveReason;
 use super::status::{ChangeStatus, change_status};
 use crate::base::id::{NodeId, PartitionId};
 use crate::base::sorted_map::SortedMap;
-use crate::partition::metadata::{Metadata, Shared};
+use crate::partition::metadata::{Metadata, ShallowMetadata};
 use crate::partition::planner::{self, Change, Placement, PlanNode};
 use crate::partition::planning;
 
@@ -47,7 +47,7 @@ pub(crate) struct Search {
     pub(super) disks: Disks,
     /// Partitions that the active plan skips.
     pub(super) skipped_by_plan: BTreeSet<PartitionId>,
-    pub(super) metadata: Shared,
+    pub(super) metadata: ShallowMetadata,
 }
 
 /// The result of a search.
@@ -67,24 +67,24 @@ impl Search {
 
 /// Finds the repairs. A partition that fits on no disk still gets a change, which is blocked until there is free space.
 pub(super) fn find_repairs(
-    comparison: &Comparison<'_>,
+    comparison: &GoalComparison<'_>,
     disks: &Disks,
     skipped_by_plan: &BTreeSet<PartitionId>,
 ) -> Repairs {
-    let Comparison { goal, metadata, .. } = *comparison;
+    let GoalComparison { goal, metadata, .. } = *comparison;
     let plan_targets = active_plan_targets(comparison, disks, skipped_by_plan);
     let (nodes, mut placements) = planner_input(comparison, &plan_targets);
     let mut projected_disks = disks.clone();
     let mut try_reserve_space = |id: PartitionId, node: NodeId| {
         let leader = metadata.partition(id).and_then(|partition| partition.leader);
-        let fits = leader.is_some_and(|leader| projected_disks.obstacle(id, leader, node).is_none());
+        let fits = leader.is_some_and(|leader| projected_disks.copy_obstacle(id, leader, node).is_none());
         if fits {
-            projected_disks.reserve(id, node);
+            projected_disks.reserve_space(id, node);
         }
         fits
     };
     let mut changes = compute_safe_changes(&nodes, &placements, metadata, &mut try_reserve_space);
-    let change_can_proceed = |change: &Change| is_actionable(change, metadata, disks);
+    let change_can_proceed = |change: &Change| can_proceed(change, metadata, disks);
     let evacuates = |change: &Change| {
         let Some(partition) = metadata.partition(change.partition) else { return false };
         partition.replicas.iter().any(|node| goal.evacuating.contains(node) && !change.to.contains(node))
@@ -109,22 +109,22 @@ pub(super) fn find_repairs(
 }
 
 /// Returns whether a change is neither finished nor blocked.
-fn is_actionable(change: &Change, metadata: &Metadata, disks: &Disks) -> bool {
+fn can_proceed(change: &Change, metadata: &Metadata, disks: &Disks) -> bool {
     !matches!(change_status(change, metadata, disks), ChangeStatus::Finished | ChangeStatus::Blocked(_))
 }
 
 /// Returns the target replicas of the partitions that the active plan is going to move. A target with a node that is being
 /// evacuated is left out, because its partition needs a repair anyway.
 fn active_plan_targets<'a>(
-    comparison: &Comparison<'a>,
+    comparison: &GoalComparison<'a>,
     disks: &Disks,
     skipped_by_plan: &BTreeSet<PartitionId>,
 ) -> SortedMap<PartitionId, &'a [NodeId]> {
-    let Comparison { goal, metadata, .. } = *comparison;
+    let GoalComparison { goal, metadata, .. } = *comparison;
     let is_pending = |change: &&Change| {
         !skipped_by_plan.contains(&change.partition)
             && !change.to.iter().any(|node| goal.evacuating.contains(node))
-            && is_actionable(change, metadata, disks)
+            && can_proceed(change, metadata, disks)
     };
     let Some(plan) = metadata.plan() else { return SortedMap::new() };
     plan.changes.iter().filter(is_pending).map(|change| (change.partition, &change.to[..])).collect()
@@ -136,10 +136,10 @@ fn active_plan_targets<'a>(
 /// A move completes only when all its replicas are in sync. So a repair also replaces the replicas that will not catch up
 /// soon, unless the partition merely spans too few racks.
 fn planner_input(
-    comparison: &Comparison<'_>,
+    comparison: &GoalComparison<'_>,
     active_plan_targets: &SortedMap<PartitionId, &[NodeId]>,
 ) -> (Vec<PlanNode>, Vec<Placement>) {
-    let Comparison { goal, metadata, .. } = *comparison;
+    let GoalComparison { goal, metadata, .. } = *comparison;
     let mut replica_counts: SortedMap<NodeId, u64> = SortedMap::new();
     let mut placements = Vec::new();
     // There is one placement for each partition, in the same order.

@@ -31,7 +31,7 @@ pub(super) enum ChangeStatus {
 pub(super) struct StepInput<'a> {
     partition: &'a Partition,
     /// Replicas that the reassignment in progress is adding.
-    adding: Vec<NodeId>,
+    adding_replicas: Vec<NodeId>,
     min_in_sync: usize,
 }
 
@@ -41,13 +41,13 @@ impl<'a> StepInput<'a> {
         let partition = metadata.partition(id)?;
         let topic_min_in_sync = metadata.topic(id.topic)?.spec.min_in_sync;
         let min_in_sync = partition.min_in_sync(topic_min_in_sync);
-        Some(StepInput { partition, adding: partition.adding().collect(), min_in_sync })
+        Some(StepInput { partition, adding_replicas: partition.adding().collect(), min_in_sync })
     }
 
     pub(super) fn current_state(&self) -> steps::Now<'_> {
         steps::Now {
             replicas: &self.partition.replicas,
-            adding: &self.adding,
+            adding: &self.adding_replicas,
             is_reassigning: self.partition.reassignment.is_some(),
             in_sync: &self.partition.in_sync,
             min_in_sync: self.min_in_sync,
@@ -68,7 +68,7 @@ pub(super) fn change_status(change: &Change, metadata: &Metadata, disks: &Disks)
             Some(obstacle) => ChangeStatus::Blocked(obstacle),
             None => ChangeStatus::UnderWay,
         },
-        ChangeProgress::Next(target) => {
+        ChangeProgress::NextStep(target) => {
             // A step that only reorders the replicas does not need them to be in sync.
             let is_reordering = target.len() == partition.replicas.len()
                 && target.iter().all(|node| partition.replicas.contains(node));
@@ -121,7 +121,7 @@ fn next_step_status(
     let Some(leader) = partition.leader else { return ChangeStatus::Blocked(MoveObstacle::NoLeader) };
     let new_replicas = || target.iter().copied().filter(|node| !partition.replicas.contains(node));
     let obstacle_on =
-        |node| node_obstacle(node, metadata, disks).or_else(|| disks.obstacle(id, leader, node));
+        |node| node_obstacle(node, metadata, disks).or_else(|| disks.copy_obstacle(id, leader, node));
     if let Some(obstacle) = new_replicas().find_map(obstacle_on) {
         return ChangeStatus::Blocked(obstacle);
     }
@@ -130,7 +130,7 @@ fn next_step_status(
     if is_shrinking && !target.iter().all(|node| disks.is_confirmed_alive(*node, metadata)) {
         return ChangeStatus::AwaitingReports;
     }
-    if new_replicas().all(|node| disks.has_reports(id, leader, node, metadata)) {
+    if new_replicas().all(|node| disks.has_reports_for_copy(id, leader, node, metadata)) {
         ChangeStatus::Ready(target)
     } else {
         ChangeStatus::AwaitingReports

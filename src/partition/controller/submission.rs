@@ -14,7 +14,7 @@ use crate::partition::planner::Change;
 
 impl Controller {
     /// Returns the command that submits the next part of the draft, or that cancels another submitter's abandoned plan.
-    pub(super) fn submit_plan(&mut self, now: Instant, metadata: &Metadata) -> Option<Command> {
+    pub(super) fn next_submission_command(&mut self, now: Instant, metadata: &Metadata) -> Option<Command> {
         match metadata.plan() {
             Some(plan) if !plan.is_complete && !plan.is_cancelled => self.continue_submission(now, plan),
             // The plan is complete or canceled, so no part can be added.

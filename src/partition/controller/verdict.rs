@@ -63,11 +63,11 @@ pub enum Verdict {
 impl Verdict {
     /// Returns whether the node is to be fenced because it seems to have failed.
     pub(super) fn seems_failed(&self) -> bool {
-        matches!(self, Verdict::Fence(reason) if seems_failed(*reason))
+        matches!(self, Verdict::Fence(reason) if is_from_failure_detection(*reason))
     }
 }
 
 /// Returns whether a reason for fencing comes from failure detection, and may therefore be a false positive.
-pub(super) fn seems_failed(reason: FenceReason) -> bool {
+pub(super) fn is_from_failure_detection(reason: FenceReason) -> bool {
     matches!(reason, FenceReason::Dead | FenceReason::Silent)
 }

@@ -39,18 +39,18 @@ impl HeartbeatSender {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Process {
     /// Identity of the disk.
-    pub token: Token,
+    pub disk_token: Token,
     /// Boot ID, which increases with each start on the same disk.
     pub boot: BootId,
 }
 
 impl Process {
     fn of_heartbeat(heartbeat: &Heartbeat) -> Process {
-        Process { token: heartbeat.registration.token, boot: heartbeat.registration.boot }
+        Process { disk_token: heartbeat.registration.token, boot: heartbeat.registration.boot }
     }
 
     fn of_record(record: &NodeRecord) -> Process {
-        Process { token: record.token, boot: record.boot }
+        Process { disk_token: record.token, boot: record.boot }
     }
 }
 
@@ -69,7 +69,7 @@ pub(super) struct UnfitPeriods {
 
 /// What the controller remembers of a node.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(super) struct Watch {
+pub(super) struct NodeWatch {
     /// The process that is registered in the metadata.
     pub registered_sender: Option<HeartbeatSender>,
     /// Another process that sends heartbeats with the same ID: a later one, or one with another disk.
@@ -89,7 +89,7 @@ pub(super) struct Watch {
     active_since: Option<Instant>,
 }
 
-impl Watch {
+impl NodeWatch {
     /// Handles a heartbeat. `record` is the node's record in the metadata, or `None` if the node is not registered.
     ///
     /// If the previous heartbeat is older than `steady_gap_max`, a new steady period begins.
@@ -127,7 +127,7 @@ impl Watch {
     }
 
     /// Updates the watch from the node's record in the metadata.
-    pub(super) fn update_state(&mut self, now: Instant, record: &NodeRecord) {
+    pub(super) fn update_from_record(&mut self, now: Instant, record: &NodeRecord) {
         self.reclassify_senders(record);
         match record.state {
             NodeState::Fenced => {
@@ -208,5 +208,5 @@ impl Watch {
 
 /// Returns whether a process used the node's disk before the registered one.
 fn is_predecessor(process: Process, record: &NodeRecord) -> bool {
-    process.token == record.token && process.boot < record.boot
+    process.disk_token == record.token && process.boot < record.boot
 }

@@ -44,7 +44,7 @@ use crate::base::primitives::{saturating_u32, to_usize};
 use crate::base::sorted_map::SortedMap;
 
 /// Maximum number of batches in the result of one read. A limit on bytes alone would not bound the time for many small batches.
-pub(crate) const BATCHES_PER_READ: usize = 2048;
+pub(crate) const BATCHES_PER_READ_MAX: usize = 2048;
 
 /// A request to read batches from a log.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -128,7 +128,7 @@ impl<T> Logs<T> {
         let log = self.by_partition.entry(partition).or_insert_with(|| Log::new(Offset::default()));
         log.end = entry.end();
         if let Some(summaries) = &mut self.summaries {
-            summaries.add(partition, &entry);
+            summaries.add_batch(partition, &entry);
         }
         log.batches.push_back(entry);
     }
@@ -152,7 +152,7 @@ impl<T> Logs<T> {
     /// Applies a change other than an append. Ignores appends.
     pub fn change(&mut self, partition: PartitionId, operation: &What) {
         if let Some(summaries) = &mut self.summaries {
-            summaries.change(partition, operation);
+            summaries.apply_change(partition, operation);
         }
         let log = self.by_partition.get_mut(&partition);
         match operation {
@@ -251,7 +251,7 @@ impl<T> Logs<T> {
     /// for each log and skip loading the batches.
     #[must_use]
     pub fn with_summaries(self, summaries: Vec<Stored>) -> Logs<T> {
-        Logs { summaries: Some(Summaries::of(summaries)), ..self }
+        Logs { summaries: Some(Summaries::from_whole_logs(summaries)), ..self }
     }
 
     /// Returns the log of a partition, if there is one.
@@ -409,7 +409,7 @@ impl<T> Logs<T> {
 #[cfg(feature = "storage")]
 impl<T> Log<T> {
     /// Inserts a batch in place of all batches that overlap it.
-    pub(crate) fn replace(&mut self, entry: Entry<T>) {
+    pub(crate) fn replace_overlapping(&mut self, entry: Entry<T>) {
         let position = self.batches.partition_point(|batch| batch.end() <= entry.first);
         while self.batches.get(position).is_some_and(|batch| batch.first < entry.end()) {
             self.batches.remove(position);

@@ -26,7 +26,7 @@ pub(crate) struct Summaries(SortedMap<PartitionId, Vec<Stored>>);
 
 impl Summaries {
     /// Makes each summary the only run of its log.
-    pub(super) fn of(summaries: Vec<Stored>) -> Summaries {
+    pub(super) fn from_whole_logs(summaries: Vec<Stored>) -> Summaries {
         Summaries(summaries.into_iter().map(|summary| (summary.partition, vec![summary])).collect())
     }
 
@@ -37,14 +37,14 @@ impl Summaries {
     }
 
     /// Adds a batch, unless a run contains it already.
-    pub(crate) fn add<T>(&mut self, partition: PartitionId, batch: &Entry<T>) {
-        self.add_with_watermark(partition, batch, UNKNOWN_HIGH_WATERMARK);
+    pub(crate) fn add_batch<T>(&mut self, partition: PartitionId, batch: &Entry<T>) {
+        self.add_batch_with_watermark(partition, batch, UNKNOWN_HIGH_WATERMARK);
     }
 
-    /// Adds a batch like [`add`](Summaries::add), and forgets the old batches of its producer that are below `high_watermark`.
+    /// Adds a batch like [`add_batch`](Summaries::add_batch), and forgets the old batches of its producer that are below `high_watermark`.
     ///
     /// The caller supplies the high watermark because a run misses the commits from before it began.
-    pub(crate) fn add_with_watermark<T>(
+    pub(crate) fn add_batch_with_watermark<T>(
         &mut self,
         partition: PartitionId,
         batch: &Entry<T>,
@@ -74,12 +74,12 @@ impl Summaries {
         };
         runs[position].push(batch);
         if let Some(producer_sequence) = batch.stamp {
-            runs[position].producers.keep_recent(producer_sequence.producer, committed_end);
+            runs[position].producers.keep_recent_batches(producer_sequence.producer, committed_end);
         }
     }
 
     /// Applies a change other than an append.
-    pub(crate) fn change(&mut self, partition: PartitionId, operation: &What) {
+    pub(crate) fn apply_change(&mut self, partition: PartitionId, operation: &What) {
         let Some(runs) = self.0.get_mut(&partition) else { return };
         match *operation {
             What::Append(_) => {}
@@ -112,7 +112,7 @@ impl Summaries {
                 {
                     first_run.start = start;
                     first_run.epochs.trim(start);
-                    first_run.producers.trim(start);
+                    first_run.producers.forget_before(start);
                     first_run.chunks.trim(start);
                 }
             }
@@ -186,7 +186,7 @@ mod tests {
             let first = Offset::new(sequence);
             let epoch = LeaderEpoch::new(1);
             let time = WallSeconds(1);
-            summaries.add(
+            summaries.add_batch(
                 id,
                 &Entry { first, epoch, count: 1, stamp: producer_sequence, time, length: 100, records: () },
             );
@@ -203,8 +203,8 @@ mod tests {
     fn last_batch_is_remembered_after_any_truncation() {
         for end in 3..20 {
             let mut summaries = with_batches(partition(), 20);
-            summaries.change(partition(), &What::Committed(Offset::new(3)));
-            summaries.change(partition(), &What::Truncate(Offset::new(end)));
+            summaries.apply_change(partition(), &What::Committed(Offset::new(3)));
+            summaries.apply_change(partition(), &What::Truncate(Offset::new(end)));
             assert_eq!(sequences(&summaries, partition()).last(), Some(&(end - 1)));
         }
     }
@@ -213,9 +213,9 @@ mod tests {
     fn batches_of_a_producer_are_bounded() {
         let mut summaries = with_batches(partition(), 2000);
         assert_eq!(sequences(&summaries, partition()).len(), 1025);
-        summaries.change(partition(), &What::Committed(Offset::new(2000)));
+        summaries.apply_change(partition(), &What::Committed(Offset::new(2000)));
         assert_eq!(sequences(&summaries, partition()).len(), 5);
-        let tombstones = partition().tombstones();
+        let tombstones = partition().tombstone_log_id();
         assert_eq!(sequences(&with_batches(tombstones, 20), tombstones).len(), 5);
     }
 }

@@ -139,7 +139,7 @@ pub struct Metadata {
 struct State {
     feature_level: u16,
     nodes: SortedMap<NodeId, NodeRecord>,
-    /// Each topic is in an `Arc`, so that a [`Shared`] copy is cheap.
+    /// Each topic is in an `Arc`, so that a [`ShallowMetadata`] copy is cheap.
     topics: SortedMap<TopicId, Arc<Topic>>,
     /// ID of each topic, by name.
     names: SortedMap<String, TopicId>,
@@ -158,19 +158,19 @@ impl Serialize for Metadata {
 /// A cheap copy of the metadata, to plan with or to serialize in another task. It shares the topics, and leaves out
 /// the derived fields and the topic names. [`Metadata`] that is converted from it cannot look up a topic by name.
 #[derive(Clone, Debug)]
-pub(crate) struct Shared(State);
+pub(crate) struct ShallowMetadata(State);
 
-impl Shared {
+impl ShallowMetadata {
     /// Returns a value that serializes as the [`Metadata`] would.
     pub(crate) fn into_serializable(self) -> impl Serialize {
-        let Shared(mut state) = self;
+        let ShallowMetadata(mut state) = self;
         state.names = state.topics.iter().map(|(id, topic)| (topic.spec.name.clone(), *id)).collect();
         state
     }
 }
 
-impl From<Shared> for Metadata {
-    fn from(Shared(state): Shared) -> Metadata {
+impl From<ShallowMetadata> for Metadata {
+    fn from(ShallowMetadata(state): ShallowMetadata) -> Metadata {
         Metadata::from_state(state)
     }
 }
@@ -243,7 +243,7 @@ impl Metadata {
                 self.set_draining(index, *node, *seen, *is_draining)
             }
             Command::SetShare { node, seen, weight, rack } => {
-                self.set_share(index, *node, *seen, *weight, rack.as_deref())
+                self.set_weight_and_rack(index, *node, *seen, *weight, rack.as_deref())
             }
             Command::DeregisterNode { node, epoch } => self.deregister(*node, *epoch),
             Command::CreateTopic { spec, assignments } => self.create_topic(index, spec, assignments),
@@ -271,9 +271,9 @@ impl Metadata {
     }
 
     /// Returns a copy that shares the topics and the plan. It omits `names`, which can be rebuilt from the topics.
-    pub(crate) fn share(&self) -> Shared {
+    pub(crate) fn shallow_copy(&self) -> ShallowMetadata {
         let State { feature_level, nodes, topics, names: _, plan, last_plan } = &self.state;
-        Shared(State {
+        ShallowMetadata(State {
             feature_level: *feature_level,
             nodes: nodes.clone(),
             topics: topics.clone(),
@@ -492,12 +492,12 @@ impl Metadata {
             if self.state.names.get(&topic.spec.name) != Some(&id) {
                 return Err(format!("the index of names does not lead to topic {id}"));
             }
-            topic.spec.check().map_err(|refusal| refusal.to_string())?;
+            topic.spec.validate().map_err(|refusal| refusal.to_string())?;
             for (number, partition) in (0..).zip(&topic.partitions) {
                 let partition_id = PartitionId { topic: id, number };
                 let is_active = |node| self.is_active(node);
                 partition
-                    .check(topic.spec.min_in_sync, is_active)
+                    .check_invariants(topic.spec.min_in_sync, is_active)
                     .map_err(|violation| format!("partition {partition_id}: {violation}"))?;
                 if let Some(node) = partition.replicas.iter().find(|node| self.node(**node).is_none()) {
                     return Err(format!("partition {partition_id}: node {node} is not registered"));

@@ -194,7 +194,7 @@ impl Metadata {
     }
 
     /// Sets the weight and the rack of a node, which determine its share of the replicas.
-    pub(super) fn set_share(
+    pub(super) fn set_weight_and_rack(
         &mut self,
         index: LogIndex,
         node: NodeId,

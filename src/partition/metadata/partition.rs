@@ -336,7 +336,7 @@ impl Partition {
     }
 
     /// Checks the invariants of the partition. Returns a description of the first violation, if any.
-    pub(super) fn check(
+    pub(super) fn check_invariants(
         &self,
         topic_min_in_sync: u16,
         is_active: impl Fn(NodeId) -> bool,

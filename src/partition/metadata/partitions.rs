@@ -269,7 +269,7 @@ impl Metadata {
                 return Err(Refusal::NodeIsNotActive(*node));
             }
             // The same refusal covers a draining node.
-            if !partition.replicas.contains(node) && self.refuses_replicas(*node) {
+            if !partition.replicas.contains(node) && self.refuses_new_replicas(*node) {
                 return Err(Refusal::NodeIsNotActive(*node));
             }
         }

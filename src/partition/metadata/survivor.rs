@@ -65,8 +65,8 @@ impl Metadata {
     /// Rewrites each partition so that the node that was restored from a backup is its only replica. `copies` lists
     /// the partitions that the backup lacks, fully or in part, for [`holding`](Partition::holding) to report.
     ///
-    /// The result violates the invariants until [`keep_only`](Self::keep_only) is called.
-    pub(crate) fn adopt_copies(&mut self, copies: &Copies) {
+    /// The result violates the invariants until [`keep_only_survivor`](Self::keep_only_survivor) is called.
+    pub(crate) fn adopt_restored_replicas(&mut self, copies: &Copies) {
         let mut state = core::mem::take(self).state;
         state.topics.retain(|topic_id, _| !copies.deleted.contains(topic_id));
         state.names.retain(|_, topic_id| !copies.deleted.contains(topic_id));
@@ -87,7 +87,12 @@ impl Metadata {
     }
 
     /// Removes all nodes but `survivor`, whose address is `address`. The log continues at index `recovery_index`.
-    pub(crate) fn keep_only(&mut self, recovery_index: LogIndex, survivor: NodeId, address: &PeerName) {
+    pub(crate) fn keep_only_survivor(
+        &mut self,
+        recovery_index: LogIndex,
+        survivor: NodeId,
+        address: &PeerName,
+    ) {
         let mut state = core::mem::take(self).state;
         // For a survivor that never registered. No real token, boot ID or node epoch has the default value, so the
         // survivor must register before it leads.

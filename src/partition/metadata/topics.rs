@@ -12,7 +12,7 @@ use super::partition::PARTITION_CHANGE_EFFORT;
 use super::topic::{FactorChange, Topic};
 use super::{Command, Delta, Metadata, Outcome, Partition, Recovery, Refusal, TopicSpec, Why};
 use crate::base::effort;
-use crate::base::features::{DRAIN_BLOCKS_REPLICAS, FACTOR_CHANGES, INACTIVE_REPLICAS};
+use crate::base::features::{DRAIN_BLOCKS_REPLICAS, INACTIVE_REPLICAS, REPLICATION_FACTOR_CHANGES};
 use crate::base::id::{LogIndex, NodeId, PartitionId, TopicId};
 use crate::base::primitives::to_u64;
 use crate::partition::retention::Retention;
@@ -23,7 +23,7 @@ const INITIAL_TOPIC_VERSION: u32 = 1;
 
 impl TopicSpec {
     /// Checks the name, by Kafka's rules, and the minimum ISR size.
-    pub(super) fn check(&self) -> Result<(), Refusal> {
+    pub(super) fn validate(&self) -> Result<(), Refusal> {
         let is_allowed_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
         let is_dot_or_dot_dot = self.name == "." || self.name == "..";
         let has_valid_length = (1..=NAME_BYTES_MAX).contains(&self.name.len());
@@ -45,7 +45,7 @@ impl Metadata {
         spec: &TopicSpec,
         assignments: &[Vec<NodeId>],
     ) -> Result<Outcome, Refusal> {
-        spec.check()?;
+        spec.validate()?;
         if let Some((topic_id, topic)) = self.topic_named(&spec.name) {
             let is_duplicate = topic.spec == *spec && topic.partitions.len() == assignments.len();
             return if is_duplicate {
@@ -118,7 +118,7 @@ impl Metadata {
         spec.min_in_sync = min_in_sync.unwrap_or(spec.min_in_sync);
         spec.recovery = recovery.unwrap_or(spec.recovery);
         spec.retention = retention.unwrap_or(spec.retention);
-        spec.check()?;
+        spec.validate()?;
         if spec == topic.spec {
             return Ok(Outcome::Same);
         }
@@ -142,10 +142,10 @@ impl Metadata {
 
     /// Checks that a change of the replication factor would take effect.
     pub(crate) fn check_factor_change(&self, change: FactorChange) -> Result<(), Refusal> {
-        if self.feature_level() < FACTOR_CHANGES {
+        if self.feature_level() < REPLICATION_FACTOR_CHANGES {
             return Err(Refusal::FeatureLevelTooLow {
                 current: self.feature_level(),
-                needed: FACTOR_CHANGES,
+                needed: REPLICATION_FACTOR_CHANGES,
             });
         }
         let topic = self.topic(change.topic).ok_or(Refusal::TopicUnknown(change.topic))?;
@@ -188,7 +188,7 @@ impl Metadata {
 
     /// Returns whether a node takes no new replica because it is draining. An operator may already have seen that
     /// the node is empty, and be about to remove it.
-    pub(super) fn refuses_replicas(&self, node: NodeId) -> bool {
+    pub(super) fn refuses_new_replicas(&self, node: NodeId) -> bool {
         self.node(node).is_some_and(|node_record| {
             node_record.is_draining && self.feature_level() >= DRAIN_BLOCKS_REPLICAS
         })
@@ -217,7 +217,7 @@ impl Metadata {
                 if !self.is_active(*node) {
                     inactive_count += 1;
                 }
-                if self.refuses_replicas(*node)
+                if self.refuses_new_replicas(*node)
                     || inactive_count > self.inactive_replicas_max(replication_factor)
                 {
                     return Err(Refusal::NodeIsNotActive(*node));

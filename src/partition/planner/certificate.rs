@@ -91,7 +91,7 @@ pub(super) struct InitialBalance {
 
 impl InitialBalance {
     /// Measures a table that has not been changed yet. Replicas that cannot stay do not count.
-    pub(super) fn of(table: &PlacementTable<'_>) -> InitialBalance {
+    pub(super) fn measure(table: &PlacementTable<'_>) -> InitialBalance {
         InitialBalance {
             replica_load: highest_load_in_millionths(table, &table.load),
             leader_load: highest_load_in_millionths(table, &leaders::leadership_counts(table)),
@@ -128,7 +128,7 @@ pub(super) fn moves_lower_bound(
 }
 
 impl Certificate {
-    pub(super) fn of(
+    pub(super) fn new(
         table: &PlacementTable<'_>,
         quotas: &Quotas,
         initial_balance: &InitialBalance,
@@ -170,7 +170,7 @@ fn unsatisfied_constraints(table: &PlacementTable<'_>, quotas: &Quotas) -> Vec<U
         let partition = table.partition(row);
         let slots = table.slots_of(row);
         let vacancy_count = slots.iter().filter(|node| **node == NO_NODE).count();
-        let missing = row.shortfall + u32::try_from(vacancy_count).expect("at most the factor");
+        let missing = row.missing_slot_count + u32::try_from(vacancy_count).expect("at most the factor");
         if missing > 0 {
             unsatisfied.push(Unsatisfied::Replicas { partition, missing });
         }

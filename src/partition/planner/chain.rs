@@ -102,7 +102,7 @@ pub(super) struct PathSearch<'a> {
 }
 
 impl<'a> PathSearch<'a> {
-    /// Creates a search without a start node. The caller adds the first steps with [`reach`](Self::reach).
+    /// Creates a search without a start node. The caller adds the first steps with [`visit`](Self::visit).
     fn new(quotas: &'a Quotas) -> PathSearch<'a> {
         let step_by_node = vec![None; quotas.load.len()];
         PathSearch { quotas, step_by_node, queue: VecDeque::new(), start_node: None, end_node: None }
@@ -113,7 +113,7 @@ impl<'a> PathSearch<'a> {
         PathSearch { queue: VecDeque::from([node]), start_node: Some(node), ..PathSearch::new(quotas) }
     }
 
-    /// Runs the search. `expand` gets each node that was reached, and calls [`reach`](Self::reach) for each move that
+    /// Runs the search. `expand` gets each node that was reached, and calls [`visit`](Self::visit) for each move that
     /// is possible from it.
     pub(super) fn run(mut self, mut expand: impl FnMut(&mut PathSearch<'a>, u32)) -> Option<AugmentingPath> {
         // The first node that can round up reaches every node that can round down, so a second one would add nothing.
@@ -137,7 +137,7 @@ impl<'a> PathSearch<'a> {
     }
 
     /// Records a step and queues its next node, unless that node was reached before.
-    pub(super) fn reach(&mut self, step: Step) {
+    pub(super) fn visit(&mut self, step: Step) {
         let node = step.next_node();
         if self.start_node == Some(node) || self.step_by_node[to_usize(node)].is_some() {
             return;
@@ -160,7 +160,7 @@ impl<'a> PathSearch<'a> {
     fn reach_by_rounding(&mut self, rounded_up: u32) {
         for rounded_down in self.quotas.nodes() {
             if self.quotas.can_round_down(rounded_down) {
-                self.reach(Step::SwapRounding { rounded_up, rounded_down });
+                self.visit(Step::SwapRounding { rounded_up, rounded_down });
             }
         }
     }
@@ -173,7 +173,7 @@ pub(super) fn place_by_chains(table: &mut PlacementTable<'_>, quotas: &mut Quota
     if unresolved.vacancies.is_empty() && unresolved.overloaded_nodes.is_empty() {
         return;
     }
-    let mut rows_by_node = rows_by_node(table);
+    let mut rows_by_node = index_rows_by_node(table);
     let mut unfilled_vacancies = Vec::new();
     for vacancy in unresolved.vacancies {
         let start = PathStart::Vacancy { row_index: vacancy.row_index };
@@ -200,7 +200,7 @@ pub(super) fn place_by_chains(table: &mut PlacementTable<'_>, quotas: &mut Quota
 }
 
 /// Returns, for each node, the indexes of the rows that have a replica on it.
-fn rows_by_node(table: &PlacementTable<'_>) -> Vec<Vec<usize>> {
+fn index_rows_by_node(table: &PlacementTable<'_>) -> Vec<Vec<usize>> {
     let mut row_indexes = vec![Vec::new(); table.nodes.len()];
     for (row_index, row) in table.rows.iter().enumerate() {
         for node in table.nodes_of(row) {
@@ -237,7 +237,7 @@ fn find_replica_path(
             }
             let nodes_without_replica = unreached_nodes.extract_if(.., |node| !replica_nodes.contains(node));
             for to in nodes_without_replica {
-                search.reach(match source_node {
+                search.visit(match source_node {
                     Some(from) => Step::Move { row_index, from, to },
                     None => Step::FillVacancy { row_index, to },
                 });

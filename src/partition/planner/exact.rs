@@ -105,7 +105,7 @@ struct Costs {
     /// The replica exceeds a rack cap or the capacity of its node.
     violation: i64,
     /// The replica is missing. This counts as much as sixteen violations.
-    vacancy: i64,
+    missing_replica: i64,
 }
 
 impl Costs {
@@ -114,7 +114,7 @@ impl Costs {
         let tier_ratio = 4 * (i64::try_from(table.slots.len()).expect("bounded") + 1);
         let imbalance = tier_ratio;
         let violation = tier_ratio * imbalance;
-        Costs { imbalance, violation, vacancy: 16 * violation }
+        Costs { imbalance, violation, missing_replica: 16 * violation }
     }
 }
 
@@ -174,9 +174,9 @@ fn push_row_edges(
         let slots = table.slots_of(row);
         let row_vertex = vertices.row(row_index);
         // A missing replica is a unit that flows from its row directly to the sink.
-        edges.push(Edge::new(row_vertex, vertices.sink(), costs.vacancy));
+        edges.push(Edge::new(row_vertex, vertices.sink(), costs.missing_replica));
         if slots.contains(&NO_NODE) {
-            edges.push(Edge::new(vertices.sink(), row_vertex, -costs.vacancy));
+            edges.push(Edge::new(vertices.sink(), row_vertex, -costs.missing_replica));
         }
         // The recipients are the nodes of the rack that accept new replicas.
         for (rack, Rack { recipients, .. }) in table.racks.iter().enumerate() {

@@ -64,11 +64,12 @@ fn unload_overloaded_nodes(
             let topic_index = row.topic_index;
             let is_below_limit =
                 |recipient: u32| topic_counts.is_below_topic_limit(table, topic_index, recipient);
-            if let Some(recipient) = nodes_below_quota.reserve(table, quotas, row, Some(node), is_below_limit)
+            if let Some(recipient) =
+                nodes_below_quota.reserve_recipient(table, quotas, row, Some(node), is_below_limit)
             {
                 table.set_slot(slot, recipient);
                 quotas.load[to_usize(node)] -= 1;
-                topic_counts.add(topic_index, recipient);
+                topic_counts.add_replica(topic_index, recipient);
             }
         }
     }
@@ -93,7 +94,7 @@ fn fill_vacancies(
             topic_counts.select_topic(table, row_index);
             let is_below_limit = |recipient: u32| topic_counts.is_below_topic_limit(table, recipient);
             let source_node = None;
-            match nodes_below_quota.reserve(
+            match nodes_below_quota.reserve_recipient(
                 table,
                 quotas,
                 &table.rows[row_index],
@@ -199,7 +200,7 @@ impl NodesBelowQuota {
     ///
     /// The replica moves from `source_node`, or is new if that is `None`. A node for which `is_preferred` is false is
     /// chosen only if there is no other.
-    fn reserve(
+    fn reserve_recipient(
         &mut self,
         table: &PlacementTable<'_>,
         quotas: &mut Quotas,
@@ -208,12 +209,12 @@ impl NodesBelowQuota {
         is_preferred: impl Fn(u32) -> bool,
     ) -> Option<u32> {
         let any_node = |_: u32| true;
-        self.reserve_among(table, quotas, row, source_node, is_preferred)
-            .or_else(|| self.reserve_among(table, quotas, row, source_node, any_node))
+        self.reserve_recipient_among(table, quotas, row, source_node, is_preferred)
+            .or_else(|| self.reserve_recipient_among(table, quotas, row, source_node, any_node))
     }
 
     /// Chooses a node among those for which `is_allowed` is true, and adds the replica to the node's load in `quotas`.
-    fn reserve_among(
+    fn reserve_recipient_among(
         &mut self,
         table: &PlacementTable<'_>,
         quotas: &mut Quotas,
@@ -347,13 +348,13 @@ impl AllTopicCounts {
         for row in &table.rows {
             topic_counts.slot_count_by_topic[to_usize(row.topic_index)] += u64::from(row.slot_count());
             for node in table.nodes_of(row).filter(|node| is_below_quota[to_usize(*node)]) {
-                topic_counts.add(row.topic_index, node);
+                topic_counts.add_replica(row.topic_index, node);
             }
         }
         topic_counts
     }
 
-    fn add(&mut self, topic_index: u32, node: u32) {
+    fn add_replica(&mut self, topic_index: u32, node: u32) {
         *self.counts.entry((topic_index, node)).or_insert(0) += 1;
     }
 

@@ -34,7 +34,7 @@ pub(super) fn balance(table: &mut PlacementTable<'_>, mut quotas: Quotas) {
         transfer_directly(table, &mut quotas, &mut rows_by_leader, node);
     }
     for &node in &overloaded_nodes {
-        transfer_by_chains(table, &mut quotas, &mut rows_by_leader, node);
+        transfer_along_paths(table, &mut quotas, &mut rows_by_leader, node);
     }
 }
 
@@ -67,7 +67,7 @@ fn transfer_directly(
 }
 
 /// Moves the surplus leaderships of a node along augmenting paths, as far as possible.
-fn transfer_by_chains(
+fn transfer_along_paths(
     table: &mut PlacementTable<'_>,
     quotas: &mut Quotas,
     rows_by_leader: &mut [Vec<usize>],
@@ -77,7 +77,7 @@ fn transfer_by_chains(
         let visit_neighbors = |search: &mut PathSearch<'_>, from: u32| {
             for &row_index in &rows_by_leader[to_usize(from)] {
                 for to in leader_candidates(table, row_index) {
-                    search.reach(Step::Move { row_index, from, to });
+                    search.visit(Step::Move { row_index, from, to });
                 }
                 if search.has_found_path() {
                     return;

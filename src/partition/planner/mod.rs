@@ -120,18 +120,18 @@ pub struct Plan {
 /// not an error: the planner meets them as far as possible, and lists the rest in [`Certificate::unsatisfied`].
 pub fn plan(nodes: &[PlanNode], placements: &[Placement]) -> Result<Plan, PlanError> {
     let mut table = PlacementTable::new(nodes, placements)?;
-    let initial_balance = certificate::InitialBalance::of(&table);
-    let ReplicaBalance { quotas, moves_bound, proof } = balance_replicas(&mut table);
+    let initial_balance = certificate::InitialBalance::measure(&table);
+    let ReplicaBalance { quotas, moves_lower_bound: moves_bound, proof } = balance_replicas(&mut table);
     let leader_quotas = quota::for_leaderships(&table, &leaders::leadership_counts(&table));
     leaders::balance(&mut table, leader_quotas);
-    let certificate = Certificate::of(&table, &quotas, &initial_balance, moves_bound, proof);
+    let certificate = Certificate::new(&table, &quotas, &initial_balance, moves_bound, proof);
     Ok(Plan { changes: table.changes(), certificate })
 }
 
 /// Places new partitions.
 ///
 /// `existing_leaderships` is the number of existing partitions of which each node is the preferred leader.
-pub(crate) fn place(
+pub(crate) fn place_new_partitions(
     nodes: &[PlanNode],
     placements: &[Placement],
     existing_leaderships: &SortedMap<NodeId, u64>,
@@ -161,14 +161,14 @@ pub(crate) fn repair(
         repair::fill_vacancies(&mut table, row_index, admit);
         repair::spread_over_racks(&mut table, row_index, admit);
     }
-    table.restore_order();
+    table.restore_order_after_undone_drops();
     Ok(table.changes())
 }
 
 /// The result of [`balance_replicas`].
 struct ReplicaBalance {
     quotas: quota::Quotas,
-    moves_bound: u64,
+    moves_lower_bound: u64,
     /// Whether the number of moves is proven to be minimal.
     proof: Proof,
 }
@@ -188,8 +188,8 @@ fn balance_replicas(table: &mut PlacementTable<'_>) -> ReplicaBalance {
     };
     // The bound depends on the table, which `minimize_moves` may have changed.
     let moves_bound = certificate::moves_lower_bound(table, &quotas, initial_outstanding_moves);
-    table.restore_order();
-    ReplicaBalance { quotas, moves_bound, proof }
+    table.restore_order_after_undone_drops();
+    ReplicaBalance { quotas, moves_lower_bound: moves_bound, proof }
 }
 
 /// Returns each node's share of the replicas, rounded down and up. The exhaustive test of the planner uses it.

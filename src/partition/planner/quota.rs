@@ -81,7 +81,7 @@ struct Recipient {
     /// Its load outside the plan, divided by its weight, in units of 2^-32. The lowest is rounded up first.
     external_load_per_weight: u128,
     /// Hash that breaks ties.
-    hash: u64,
+    tie_breaker: u64,
 }
 
 impl Recipient {
@@ -94,7 +94,7 @@ impl Recipient {
             load,
             load_max,
             external_load_per_weight: fixed_point_ratio(node_info.external_load, node_info.weight),
-            hash: node_info.hash,
+            tie_breaker: node_info.hash,
         }
     }
 }
@@ -103,13 +103,13 @@ impl Recipient {
 pub(super) fn for_replicas(table: &PlacementTable<'_>) -> Quotas {
     let limits = ReplicaLimits::of(table);
     let recipient_of = |&node: &u32| {
-        let load_max = table.node(node).capacity.min(limits.per_node);
+        let load_max = table.node(node).capacity.min(limits.node_limit);
         Recipient::new(table, node, table.load[to_usize(node)], load_max)
     };
     let recipients_by_rack: Vec<Vec<Recipient>> =
         table.racks.iter().map(|rack| rack.recipients.iter().map(recipient_of).collect()).collect();
     let mut racks_within_limit: Vec<usize> = (0..table.racks.len()).collect();
-    let mut undistributed_load = limits.total;
+    let mut undistributed_load = limits.distributable_count;
     let mut final_shares = Vec::new();
     // A rack whose share exceeds its limit gets exactly the limit. The others share the rest, which increases their
     // shares.
@@ -120,17 +120,17 @@ pub(super) fn for_replicas(table: &PlacementTable<'_>) -> Quotas {
         let exceeds_limit = |rack: &usize| {
             let rack_shares: Vec<&Share> =
                 tentative_shares.iter().filter(|share| share.recipient.rack == *rack).collect();
-            sum_exceeds(&rack_shares, limits.by_rack[*rack])
+            sum_exceeds(&rack_shares, limits.rack_limits[*rack])
         };
         let Some(position) = racks_within_limit.iter().position(exceeds_limit) else {
             final_shares.extend(tentative_shares);
             break;
         };
         let rack = racks_within_limit.remove(position);
-        final_shares.extend(exact_shares(&recipients_by_rack[rack], limits.by_rack[rack]));
-        undistributed_load -= limits.by_rack[rack];
+        final_shares.extend(exact_shares(&recipients_by_rack[rack], limits.rack_limits[rack]));
+        undistributed_load -= limits.rack_limits[rack];
     }
-    round_shares(&table.load, &final_shares, limits.total, Some(&limits.by_rack))
+    round_shares(&table.load, &final_shares, limits.distributable_count, Some(&limits.rack_limits))
 }
 
 /// Computes the quotas of leaderships, given the number of rows that each node leads.
@@ -177,11 +177,11 @@ fn leadership_quotas(leadership_counts: &[u64], recipients: &[Recipient]) -> Quo
 struct ReplicaLimits {
     /// Number of *movable* replicas, as far as the racks can take them. A replica is movable unless its node is unavailable, which
     /// means that the node keeps its replicas but takes no new ones.
-    total: u64,
+    distributable_count: u64,
     /// Maximum number of these replicas on one node: one for each row that has a movable replica.
-    per_node: u64,
+    node_limit: u64,
     /// Maximum number of these replicas in each rack.
-    by_rack: Vec<u64>,
+    rack_limits: Vec<u64>,
 }
 
 impl ReplicaLimits {
@@ -221,7 +221,7 @@ impl ReplicaLimits {
         };
         let rack_limits: Vec<u64> = (0..table.racks.len()).map(limit_of_rack).collect();
         let distributable_count = movable_count.min(rack_limits.iter().sum());
-        ReplicaLimits { total: distributable_count, per_node: node_limit, by_rack: rack_limits }
+        ReplicaLimits { distributable_count, node_limit, rack_limits }
     }
 }
 
@@ -348,7 +348,7 @@ fn round_shares(
         is_above_floor: Reverse(share.recipient.load > share.whole),
         external_load_per_weight: share.recipient.external_load_per_weight,
         fraction: Reverse(fixed_point_ratio(share.remainder, share.denominator)),
-        tie_breaker: Reverse(share.recipient.hash),
+        tie_breaker: Reverse(share.recipient.tie_breaker),
         node: share.recipient.node,
     });
     for share in fractional_shares {

@@ -118,7 +118,7 @@ pub(crate) enum ChangeProgress {
     /// Another command has moved the partition to a node that the change does not mention.
     Stale,
     /// The next reassignment is due, with these target replicas.
-    Next(Vec<NodeId>),
+    NextStep(Vec<NodeId>),
 }
 
 /// Returns the next steps of a plan.
@@ -149,16 +149,16 @@ pub fn next<'a>(
                 state,
                 status: StepStatus::UnderWay,
             }),
-            ChangeProgress::Next(target) if can_complete(&state, &target) => {
+            ChangeProgress::NextStep(target) if can_complete(&state, &target) => {
                 let status = StepStatus::Ready { target };
                 unfinished_steps.push(Step { partition: change.partition, state, status });
             }
             // A step that cannot complete would use up the limits and wait forever.
-            ChangeProgress::Stale | ChangeProgress::Next(_) => stale.push(change.partition),
+            ChangeProgress::Stale | ChangeProgress::NextStep(_) => stale.push(change.partition),
         }
     }
     let admit_all = &mut |_: PartitionId, _: &[NodeId]| true;
-    Schedule { done: done_count, stale, ..select(unfinished_steps, limits, admit_all) }
+    Schedule { done: done_count, stale, ..select_steps(unfinished_steps, limits, admit_all) }
 }
 
 /// A reassignment that is in progress, or could start.
@@ -186,7 +186,7 @@ struct ReadyStep<'a> {
 ///
 /// `admit` can veto each step that the limits allow. It gets the partition and the nodes that the step copies to.
 /// The fields `done` and `stale` of the result are left to the caller.
-pub(crate) fn select(
+pub(crate) fn select_steps(
     steps: Vec<Step<'_>>,
     limits: Limits,
     admit: &mut dyn FnMut(PartitionId, &[NodeId]) -> bool,
@@ -260,7 +260,7 @@ pub(crate) fn change_progress(change: &Change, state: &Now<'_>) -> ChangeProgres
     if state.replicas == change.to {
         return ChangeProgress::Done;
     }
-    ChangeProgress::Next(next_target(change, state))
+    ChangeProgress::NextStep(next_target(change, state))
 }
 
 /// Returns the replicas after the next step of a change. An *outgoing* replica is one that `change.to` does not list.

@@ -75,7 +75,7 @@ pub(super) struct Row {
     /// Maximum number of its replicas in one rack.
     pub(super) rack_cap: u32,
     /// Number of replicas for which it has no slot, because there are too few nodes.
-    pub(super) shortfall: u32,
+    pub(super) missing_slot_count: u32,
 }
 
 impl Row {
@@ -133,7 +133,7 @@ impl<'a> PlacementTable<'a> {
         plan_nodes: &[PlanNode],
         placements: &'a [Placement],
     ) -> Result<PlacementTable<'a>, PlanError> {
-        let (nodes, racks) = index_nodes(plan_nodes)?;
+        let (nodes, racks) = build_nodes_and_racks(plan_nodes)?;
         let mut placement_order: Vec<usize> = (0..placements.len()).collect();
         if !placements.is_sorted_by_key(|placement| placement.partition) {
             placement_order.sort_by_key(|placement_index| placements[*placement_index].partition);
@@ -162,7 +162,7 @@ impl<'a> PlacementTable<'a> {
 
     /// Creates a row for each partition, with its replicas before the plan.
     ///
-    /// Its `slots` and `shortfall` are placeholders until `create_slots` sets them.
+    /// Its `slots` and `missing_slot_count` are placeholders until `create_slots` sets them.
     fn read_initial_replicas(&mut self, placement_order: &[usize]) -> Result<(), PlanError> {
         let node_lookup = NodeLookup::new(&self.nodes);
         let mut rack_cap_by_factor = SortedMap::new();
@@ -185,7 +185,7 @@ impl<'a> PlacementTable<'a> {
                 *rack_cap_by_factor.entry(*factor).or_insert_with(|| smallest_rack_cap(&self.racks, *factor));
             let initial_start = to_index(self.initial_replicas.len())?;
             for replica_id in replicas {
-                let node = node_lookup.find(*replica_id);
+                let node = node_lookup.index_of(*replica_id);
                 self.initial_replicas.push(node.unwrap_or(NO_NODE));
                 if let Some(node) = node {
                     self.remaining_load[to_usize(node)] += 1;
@@ -199,7 +199,7 @@ impl<'a> PlacementTable<'a> {
                 slots: 0..0,
                 initial_replicas: initial_start..initial_end,
                 rack_cap,
-                shortfall: 0,
+                missing_slot_count: 0,
             });
         }
         Ok(())
@@ -222,12 +222,12 @@ impl<'a> PlacementTable<'a> {
             let kept_count = self.slots.len() - first_slot;
             let unavailable_count =
                 self.slots[first_slot..].iter().filter(|node| !self.is_recipient(**node)).count();
-            let factor = self.factor(&self.rows[row_index]);
+            let factor = self.replication_factor(&self.rows[row_index]);
             // Each slot needs its own node: a recipient, or an unavailable node that has the replica already.
             let slot_count = factor.min(recipient_count + unavailable_count);
             self.slots.resize(first_slot + slot_count, NO_NODE);
             let row = &mut self.rows[row_index];
-            row.shortfall = u32::try_from(factor - slot_count).expect("at most the factor");
+            row.missing_slot_count = u32::try_from(factor - slot_count).expect("at most the factor");
             row.slots.end = to_index(self.slots.len())?;
             self.initial_vacancy_count += to_u64(slot_count - kept_count);
             for slot in first_slot..first_slot + kept_count {
@@ -238,7 +238,7 @@ impl<'a> PlacementTable<'a> {
     }
 
     /// Returns the replication factor of a row.
-    fn factor(&self, row: &Row) -> usize {
+    fn replication_factor(&self, row: &Row) -> usize {
         usize::from(self.placements[row.placement_index].factor)
     }
 
@@ -251,7 +251,7 @@ impl<'a> PlacementTable<'a> {
             let row = &self.rows[row_index];
             let first_slot = to_usize(row.slots.start);
             let slots = &self.slots[first_slot..];
-            let exceeds_factor = slots.len() > self.factor(row);
+            let exceeds_factor = slots.len() > self.replication_factor(row);
             let exceeds_rack_cap = |node: u32| {
                 let rack = self.rack_of(node);
                 self.is_recipient(node) && self.count_in_rack(slots, rack) > self.rack_cap_for(row, rack)
@@ -381,7 +381,7 @@ impl<'a> PlacementTable<'a> {
 
     /// Restores the initial order in each row whose tentative drop was undone, so that its preferred leader does not
     /// change needlessly. This clears `tentative_drops`.
-    pub(super) fn restore_order(&mut self) {
+    pub(super) fn restore_order_after_undone_drops(&mut self) {
         for TentativeDrop { row_index, node } in core::mem::take(&mut self.tentative_drops) {
             let row = &self.rows[row_index];
             let initial_replicas = &self.initial_replicas[row.initial_range()];
@@ -461,7 +461,7 @@ fn smallest_rack_cap(racks: &[Rack], factor: u16) -> u32 {
 }
 
 /// Validates the nodes, sorts them by ID, and groups them into racks.
-fn index_nodes(plan_nodes: &[PlanNode]) -> Result<(Vec<NodeInfo>, Vec<Rack>), PlanError> {
+fn build_nodes_and_racks(plan_nodes: &[PlanNode]) -> Result<(Vec<NodeInfo>, Vec<Rack>), PlanError> {
     let mut sorted_nodes: Vec<&PlanNode> = plan_nodes.iter().collect();
     sorted_nodes.sort_by_key(|plan_node| plan_node.id);
     let rack_names: BTreeSet<&str> =
@@ -529,7 +529,7 @@ impl NodeLookup {
         NodeLookup { ids, index_by_id }
     }
 
-    fn find(&self, id: NodeId) -> Option<u32> {
+    fn index_of(&self, id: NodeId) -> Option<u32> {
         if self.index_by_id.is_empty() {
             let position = self.ids.binary_search(&id).ok()?;
             return u32::try_from(position).ok();

@@ -95,7 +95,7 @@ impl Replica {
     }
 
     /// Makes this replica the leader, or applies a new view if it already leads in the current leader epoch.
-    pub(super) fn lead(&mut self, now: Instant, is_partition_epoch_new: bool) {
+    pub(super) fn apply_view_as_leader(&mut self, now: Instant, is_partition_epoch_new: bool) {
         let partition = &self.view.partition;
         let epoch = partition.leader_epoch;
         match &mut self.role {
@@ -106,14 +106,14 @@ impl Replica {
                     leader.proposal = None;
                 }
                 leader.followers.retain(|node, _| partition.replicas.contains(node));
-                leader.joiners.retain(|node, joiner| self.view.may_join(*node, joiner.session));
+                leader.joiners.retain(|node, joiner| self.view.may_join_isr(*node, joiner.session));
             }
             Role::Leader(_) | Role::Follower { .. } | Role::Idle => self.begin_epoch(now, epoch),
         }
-        if self.view.partition.is_recovering && self.open_proposal().is_none() {
+        if self.view.partition.is_recovering && self.pending_alteration().is_none() {
             // After an unclean election this replica is the only one in sync, so there is no other copy to recover from.
             // It reports its recovery at once by proposing the unchanged ISR, because every proposal sets `is_recovered`.
-            self.propose(now, self.view.partition.in_sync.clone(), EarlierProposals::Keep);
+            self.propose_isr(now, self.view.partition.in_sync.clone(), EarlierProposals::Keep);
         }
         self.fail_writes_under_min_in_sync();
         self.advance_high_watermark();
@@ -281,7 +281,7 @@ impl Replica {
             return Err(FetchRefusal::ReplicaUnknown);
         }
         // Records that an earlier process of the follower had may be gone (KIP-903).
-        let registered_session = self.view.session(follower);
+        let registered_session = self.view.node_epoch_of(follower);
         let last_fetch_session = leader.followers.get(&follower).map(|progress| progress.session);
         let supersedes_fetch = |session: NodeEpoch| fetch.session < session;
         if registered_session.is_some_and(supersedes_fetch)
@@ -322,14 +322,14 @@ impl Replica {
             leader.followers.get(&follower).filter(|progress| progress.session == fetch.session);
         let previous_start = previous_progress.map(|progress| progress.start);
         let previous_end = previous_progress.map(|progress| progress.end);
-        let start = ReportedOffset::updated(previous_start, now, fetch.log_start(), self.log.start);
-        let end = ReportedOffset::updated(previous_end, now, fetch.at, self.log.end);
+        let start = ReportedOffset::after_report(previous_start, now, fetch.log_start(), self.log.start);
+        let end = ReportedOffset::after_report(previous_end, now, fetch.at, self.log.end);
         leader.followers.insert(follower, Progress { session: fetch.session, start, end });
     }
 
     /// Tracks how a follower outside the ISR catches up, so that commits can wait for it.
     fn record_joiner(&mut self, now: Instant, follower: NodeId, fetch: &Fetch) {
-        if self.view.may_join(follower, fetch.session) {
+        if self.view.may_join_isr(follower, fetch.session) {
             let joiners = &mut self.role.leader_mut().joiners;
             let joiner = joiners.entry(follower).or_insert_with(|| Joiner::new(now, fetch, self.log.end));
             joiner.on_fetch(now, fetch.at, self.log.offsets(), self.settings.lag_max);
@@ -343,7 +343,7 @@ impl Replica {
             && progress.session == fetch.session
         {
             let start = fetch.log_start().max(progress.start.offset);
-            progress.start = ReportedOffset::updated(Some(progress.start), now, start, self.log.start);
+            progress.start = ReportedOffset::after_report(Some(progress.start), now, start, self.log.start);
             self.advance_high_watermark();
         }
     }
@@ -355,11 +355,11 @@ impl Replica {
         let progress = leader.followers.get(&follower).expect("the progress of the fetch was recorded");
         // A recovering leader admits no follower, because its proposal is pending until the metadata shows the recovery.
         let has_pending_proposal = leader.proposal.is_some();
-        let may_join = self.view.may_join(follower, progress.session);
+        let may_join = self.view.may_join_isr(follower, progress.session);
         // The follower must have all committed records, and all that earlier leaders may have committed (KAFKA-7128).
         // It must also have applied all committed deletions.
         let has_committed_changes = progress.end.offset >= self.high_watermark.max(leader.epoch_start)
-            && progress.start.offset >= leader.required_start();
+            && progress.start.offset >= leader.required_log_start();
         // The follower must also keep up. While the high watermark does not advance, every replica has all committed
         // records. One that is too slow would be added, and removed again at once (KAFKA-19996).
         let is_recent = |time: Instant| now < time + self.settings.lag_max;
@@ -372,14 +372,14 @@ impl Replica {
         let mut isr = partition.in_sync.clone();
         isr.push(follower);
         self.stats.admitted += 1;
-        self.propose(now, isr, EarlierProposals::Keep);
+        self.propose_isr(now, isr, EarlierProposals::Keep);
     }
 
     /// Proposes a new ISR to the controller. From now on each of its members counts toward the high watermark.
-    fn propose(&mut self, now: Instant, isr: Vec<NodeId>, earlier_proposals: EarlierProposals) {
+    fn propose_isr(&mut self, now: Instant, isr: Vec<NodeId>, earlier_proposals: EarlierProposals) {
         let leader = self.role.leader_mut();
         // A node without a session is not registered, and is left out.
-        let with_session = |node: &NodeId| self.view.session(*node).map(|session| (*node, session));
+        let with_session = |node: &NodeId| self.view.node_epoch_of(*node).map(|session| (*node, session));
         let alteration = Alteration {
             partition: self.id,
             leader: self.own,
@@ -398,7 +398,7 @@ impl Replica {
         self.effects.push_back(Effect::Propose(alteration));
     }
 
-    fn open_proposal(&self) -> Option<&Alteration> {
+    fn pending_alteration(&self) -> Option<&Alteration> {
         match &self.role {
             Role::Leader(leader) => leader.proposal.as_ref().map(|proposal| &proposal.alteration),
             Role::Follower { .. } | Role::Idle => None,
@@ -417,7 +417,7 @@ impl Replica {
         partition_epoch: PartitionEpoch,
         refusal: &Refusal,
     ) {
-        let is_pending_proposal = self.open_proposal().is_some_and(|alteration| {
+        let is_pending_proposal = self.pending_alteration().is_some_and(|alteration| {
             alteration.leader_epoch == leader_epoch && alteration.epoch == partition_epoch
         });
         // Any rejection but `NotInSync` means that this replica's view is stale, and a newer view will follow.
@@ -425,7 +425,7 @@ impl Replica {
             return;
         }
         self.stats.voided += 1;
-        self.propose(now, self.view.partition.in_sync.clone(), EarlierProposals::Invalidate);
+        self.propose_isr(now, self.view.partition.in_sync.clone(), EarlierProposals::Invalidate);
     }
 
     /// Fires the timers that are due.
@@ -462,7 +462,7 @@ impl Replica {
         let remaining_members: Vec<NodeId> = isr.iter().copied().filter(|node| !is_lagging(*node)).collect();
         if remaining_members.len() < isr.len() {
             self.stats.put_out += 1;
-            self.propose(now, remaining_members, EarlierProposals::Keep);
+            self.propose_isr(now, remaining_members, EarlierProposals::Keep);
         }
     }
 

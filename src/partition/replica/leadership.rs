@@ -74,7 +74,7 @@ impl ReportedOffset {
     /// Returns the state after the follower has reported `offset`, while the leader is at `leader_offset`.
     ///
     /// `previous` is `None` for the first report.
-    pub(super) fn updated(
+    pub(super) fn after_report(
         previous: Option<ReportedOffset>,
         now: Instant,
         offset: Offset,
@@ -119,7 +119,7 @@ pub(super) struct Joiner {
 impl Joiner {
     pub(super) fn new(now: Instant, fetch: &Fetch, leader_log_end: Offset) -> Joiner {
         let fetch_offset = fetch.at;
-        let next_needed = ReportedOffset::updated(None, now, fetch_offset, leader_log_end);
+        let next_needed = ReportedOffset::after_report(None, now, fetch_offset, leader_log_end);
         Joiner {
             session: fetch.session,
             fetch_offset,
@@ -146,7 +146,7 @@ impl Joiner {
         self.fetch_offset = fetch_offset;
         let previous = self.next_needed;
         let needed_offset = fetch_offset.max(leader_log.start);
-        self.next_needed = ReportedOffset::updated(Some(previous), now, needed_offset, leader_log.end);
+        self.next_needed = ReportedOffset::after_report(Some(previous), now, needed_offset, leader_log.end);
         let is_round_complete = needed_offset >= previous.leader_offset;
         if !is_round_complete {
             return;
@@ -226,7 +226,7 @@ impl Leader {
     }
 
     /// Returns the log start offset that a follower needs in order to join the ISR. It covers all committed deletions.
-    pub(super) fn required_start(&self) -> Offset {
+    pub(super) fn required_log_start(&self) -> Offset {
         match self.committed_start {
             Some(committed_start) => committed_start.max(self.inherited_log_start),
             None => self.inherited_log_start,

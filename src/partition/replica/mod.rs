@@ -158,12 +158,12 @@ impl View {
     }
 
     /// Returns the node epoch of a node's registered process.
-    fn session(&self, node: NodeId) -> Option<NodeEpoch> {
+    fn node_epoch_of(&self, node: NodeId) -> Option<NodeEpoch> {
         self.sessions.get(&node).map(|session| session.epoch)
     }
 
     /// Returns whether a node's process may join the ISR: it is registered and active, and has a replica outside the ISR.
-    fn may_join(&self, node: NodeId, node_epoch: NodeEpoch) -> bool {
+    fn may_join_isr(&self, node: NodeId, node_epoch: NodeEpoch) -> bool {
         let Some(session) = self.sessions.get(&node) else { return false };
         let has_replica_outside_isr =
             self.partition.replicas.contains(&node) && !self.partition.in_sync.contains(&node);
@@ -377,7 +377,7 @@ impl Replica {
     /// Becomes leader, follower or idle, as the current view demands.
     fn update_role(&mut self, now: Instant, is_partition_epoch_new: bool) {
         let partition = &self.view.partition;
-        let is_process_registered = self.view.session(self.own) == Some(self.session);
+        let is_process_registered = self.view.node_epoch_of(self.own) == Some(self.session);
         if !is_process_registered {
             // Either another process has registered as this node, or the view is older than this session. An old view may
             // not list this replica yet, so the replica is not removed.
@@ -389,7 +389,7 @@ impl Replica {
             self.is_removed = true;
         } else {
             match partition.leader {
-                Some(leader) if leader == self.own => self.lead(now, is_partition_epoch_new),
+                Some(leader) if leader == self.own => self.apply_view_as_leader(now, is_partition_epoch_new),
                 Some(leader) => self.follow(leader),
                 None => self.step_down(),
             }
@@ -488,7 +488,7 @@ impl Replica {
     /// Returns the number of truncations so far. Records that were read before a truncation may not be in the log after
     /// it.
     #[must_use]
-    pub(super) fn truncations(&self) -> u64 {
+    pub(super) fn truncation_count(&self) -> u64 {
         self.log.truncations
     }
 

@@ -101,7 +101,7 @@ pub enum Sequel {
 
 impl Producers {
     /// Returns the offset after the last batch of any producer, or 0 if there is none.
-    pub(crate) fn end(&self) -> Offset {
+    pub(crate) fn end_offset(&self) -> Offset {
         let Some(last_producer) = self.by_last_offset.values().next_back() else { return Offset::default() };
         self.last_batch_of(*last_producer).map(Written::end).unwrap_or_default()
     }
@@ -159,7 +159,7 @@ impl Producers {
     }
 
     /// Returns whether the log contains the batch with this sequence number, or a later one of its producer.
-    pub(crate) fn contains(&self, stamp: Stamp) -> bool {
+    pub(crate) fn contains_batch_or_later(&self, stamp: Stamp) -> bool {
         self.last_batch_of(stamp.producer).is_some_and(|last_batch| stamp.sequence <= last_batch.sequence)
     }
 
@@ -192,13 +192,13 @@ impl Producers {
     }
 
     /// Keeps only the last few batches of a producer, and any batch that a truncation could make its last.
-    pub(crate) fn keep_recent(&mut self, producer: ProducerId, high_watermark: Offset) {
+    pub(crate) fn keep_recent_batches(&mut self, producer: ProducerId, high_watermark: Offset) {
         if let Some(batches) = self.by_producer.get_mut(&producer) {
             forget_old_batches(batches, high_watermark);
         }
     }
 
-    /// Applies [`keep_recent`](Producers::keep_recent) to the producers whose batches may lie in `newly_committed`.
+    /// Applies [`keep_recent_batches`](Producers::keep_recent_batches) to the producers whose batches may lie in `newly_committed`.
     pub(crate) fn on_commit(&mut self, newly_committed: Range<Offset>) {
         for (_, producer) in self.by_last_offset.range(newly_committed.start..) {
             if let Some(batches) = self.by_producer.get_mut(producer) {
@@ -218,7 +218,7 @@ impl Producers {
     }
 
     /// Forgets the producers that have no record from `log_start` on.
-    pub(crate) fn trim(&mut self, log_start: Offset) {
+    pub(crate) fn forget_before(&mut self, log_start: Offset) {
         while let Some((_, oldest_producer)) = self.by_last_offset.first_key_value()
             && self.last_batch_of(*oldest_producer).is_none_or(|last_batch| last_batch.end() <= log_start)
         {

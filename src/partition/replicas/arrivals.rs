@@ -15,13 +15,13 @@ pub(super) struct Arrivals {
 }
 
 impl Arrivals {
-    pub(super) fn begin(&mut self, request_id: RequestId, now: Instant) {
+    pub(super) fn record_arrival(&mut self, request_id: RequestId, now: Instant) {
         if self.is_enabled {
             self.pending.insert(request_id, now);
         }
     }
 
-    pub(super) fn end(&mut self, request_id: RequestId) {
+    pub(super) fn record_answer(&mut self, request_id: RequestId) {
         if let Some(arrived_at) = self.pending.remove(&request_id) {
             self.answered.push(arrived_at);
         }

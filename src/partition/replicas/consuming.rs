@@ -16,8 +16,8 @@ use bytes::Bytes;
 
 use super::Replicas;
 use super::due::Due as _;
-use super::hosted::{Consumer, Hosted, Reader, Turn, WaitCondition};
-use super::io::{Answer, Consume, PartitionRequestError, offset_error};
+use super::hosted::{HostedReplica, Reader, Turn, WaitCondition, WaitingConsumer};
+use super::io::{Answer, Consume, PartitionRequestError, convert_offset_error};
 use super::reading::RecordSource;
 use super::tail::charged_bytes;
 use crate::base::id::{Offset, PartitionId, RequestId};
@@ -34,7 +34,7 @@ const EXCHANGE_LIMIT_FACTOR: usize = 32;
 
 impl Replicas {
     /// Registers a consumer to wait for `condition`, unless too many are waiting or its request cannot succeed.
-    pub(super) fn consume(
+    pub(super) fn register_consumer(
         &mut self,
         now: Instant,
         partition_id: PartitionId,
@@ -43,7 +43,7 @@ impl Replicas {
         condition: WaitCondition,
     ) -> Result<(), PartitionRequestError> {
         // Reads in exchanges have a higher limit, and do not count against the limit of the other reads.
-        let is_in_exchange = self.mailboxes.origin(request_id).is_some();
+        let is_in_exchange = self.mailboxes.exchange_origin(request_id).is_some();
         let mut waiting_count = self.consumer_deadlines.len();
         let mut waiting_max = self.settings.waiting_max;
         if is_in_exchange {
@@ -61,7 +61,7 @@ impl Replicas {
             .get_mut(&partition_id)
             .ok_or(PartitionRequestError::PartitionUnknown(partition_id))?;
         let deadline = now + consume.wait.clamp(WAIT_MIN, WAIT_MAX);
-        let consumer = Consumer {
+        let consumer = WaitingConsumer {
             consume,
             condition,
             deadline,
@@ -143,14 +143,14 @@ impl Replicas {
                 has_backlog,
             );
             if must_wait {
-                hosted.consumers.insert(request_id, Consumer { is_queued: true, ..consumer });
+                hosted.consumers.insert(request_id, WaitingConsumer { is_queued: true, ..consumer });
                 return 0;
             }
         }
         match hosted.locate_records(partition_id, read_offset..read_end, bytes_max) {
             RecordSource::InMemory(batches) => {
                 let sent_bytes = charged_bytes(&batches);
-                self.send_batches(partition_id, request_id, batches);
+                self.deliver_batches(partition_id, request_id, batches);
                 sent_bytes
             }
             RecordSource::OnDisk(read) => {
@@ -167,14 +167,14 @@ impl Replicas {
         request_id: RequestId,
         batches: Vec<Batch>,
     ) {
-        let hosted = Hosted::of(&mut self.hosted, partition_id);
+        let hosted = HostedReplica::expect_in(&mut self.hosted, partition_id);
         let consumer = hosted.consumers.get_mut(&request_id).expect("the consumer waits");
         if batches.first().is_some_and(|batch| consumer.consume.from < batch.first) {
             // The log was trimmed meanwhile. The consumer gets its error when the partition is next processed.
             return;
         }
         consumer.high_watermark_at_read = Some(hosted.replica.high_watermark());
-        self.send_batches(partition_id, request_id, batches);
+        self.deliver_batches(partition_id, request_id, batches);
     }
 
     /// Handles a failure to read the records for a consumer.
@@ -195,8 +195,8 @@ impl Replicas {
     }
 
     /// Answers a consumer with the committed batches of a read. For a deletion, the read determines the new log start instead.
-    fn send_batches(&mut self, partition_id: PartitionId, request_id: RequestId, mut batches: Vec<Batch>) {
-        let hosted = Hosted::of(&mut self.hosted, partition_id);
+    fn deliver_batches(&mut self, partition_id: PartitionId, request_id: RequestId, mut batches: Vec<Batch>) {
+        let hosted = HostedReplica::expect_in(&mut self.hosted, partition_id);
         let consumer = hosted.consumers.get_mut(&request_id).expect("the consumer waits");
         let high_watermark = hosted.replica.high_watermark();
         // A read returns at least one batch, even if it is not committed. Such a batch may still be lost, so it is not sent.
@@ -223,7 +223,7 @@ impl Replicas {
         request_id: RequestId,
         answer: Result<Answer, PartitionRequestError>,
     ) {
-        let hosted = Hosted::of(&mut self.hosted, partition_id);
+        let hosted = HostedReplica::expect_in(&mut self.hosted, partition_id);
         let consumer = hosted.consumers.remove(&request_id).expect("the consumer waits");
         self.consumer_deadlines.remove(&(consumer.deadline, (request_id, partition_id)));
         self.reply(request_id, answer);
@@ -270,7 +270,7 @@ impl Replicas {
     }
 
     /// Sends an error to all waiting consumers of a replica that is being stopped.
-    pub(super) fn fail_consumers(&mut self, partition_id: PartitionId, hosted: &mut Hosted) {
+    pub(super) fn fail_consumers(&mut self, partition_id: PartitionId, hosted: &mut HostedReplica) {
         let partition = &hosted.replica.view().partition;
         // Do not redirect a consumer back to this node.
         let leader = partition.leader.filter(|leader| *leader != self.own);
@@ -282,14 +282,14 @@ impl Replicas {
     }
 
     /// Builds an [`Answer::Offsets`] with the start, the high watermark and the end of a log.
-    pub(super) fn offsets(&self, partition_id: PartitionId) -> Result<Answer, PartitionRequestError> {
+    pub(super) fn offsets_answer(&self, partition_id: PartitionId) -> Result<Answer, PartitionRequestError> {
         let replica =
             self.replica(partition_id).ok_or(PartitionRequestError::PartitionUnknown(partition_id))?;
-        self.offsets_with_start(partition_id, replica.log().start)
+        self.offsets_answer_with_start(partition_id, replica.log().start)
     }
 
     /// Builds an [`Answer::Offsets`] that reports `start` as the start of the log.
-    pub(super) fn offsets_with_start(
+    pub(super) fn offsets_answer_with_start(
         &self,
         partition_id: PartitionId,
         start: Offset,
@@ -328,7 +328,7 @@ impl Replicas {
         let partition = &replica.view().partition;
         let high_watermark = replica
             .latest()
-            .map_err(|error| offset_error(error, partition.leader, partition.leader_epoch))?;
+            .map_err(|error| convert_offset_error(error, partition.leader, partition.leader_epoch))?;
         Ok(Answer::Offsets {
             start: reported_range.start.min(high_watermark),
             high_watermark: reported_range.end.min(high_watermark),
@@ -338,15 +338,19 @@ impl Replicas {
     }
 }
 
-impl Hosted {
+impl HostedReplica {
     /// Checks that a consumer can read from its offset, now or after the next commit.
-    fn check_consumer(&self, consumer: &Consumer) -> Result<(), PartitionRequestError> {
-        let Consumer { consume, condition, .. } = consumer;
+    fn check_consumer(&self, consumer: &WaitingConsumer) -> Result<(), PartitionRequestError> {
+        let WaitingConsumer { consume, condition, .. } = consumer;
         let replica = &self.replica;
         let partition = &replica.view().partition;
         let allows_follower_read = consume.from_anybody;
         if replica.leads().is_none() && !allows_follower_read {
-            return Err(offset_error(OffsetError::NotLeader, partition.leader, partition.leader_epoch));
+            return Err(convert_offset_error(
+                OffsetError::NotLeader,
+                partition.leader,
+                partition.leader_epoch,
+            ));
         }
         let start = replica.log().start;
         let high_watermark = replica.high_watermark();

@@ -11,11 +11,11 @@
 use core::time::Duration;
 
 use super::Replicas;
-use super::hosted::{Hosted, WaitCondition};
-use super::io::{Consume, PartitionRequestError, offset_error};
+use super::hosted::{HostedReplica, WaitCondition};
+use super::io::{Consume, PartitionRequestError, convert_offset_error};
 use super::tombstones::DeletedBatches;
 use crate::base::effort;
-use crate::base::features::TOMBSTONES;
+use crate::base::features::PRODUCER_TOMBSTONES;
 use crate::base::id::{Offset, PartitionId, RequestId};
 use crate::base::time::Instant;
 use crate::partition::log::What;
@@ -27,7 +27,7 @@ const DELETION_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Replicas {
     /// Handles a request to delete the batches that end at or before `offset`.
-    pub(super) fn delete(
+    pub(super) fn handle_delete_request(
         &mut self,
         now: Instant,
         partition_id: PartitionId,
@@ -42,7 +42,7 @@ impl Replicas {
             Ok(committed_end) => committed_end,
             // A new leader does not know the latest commit, but the records below its own high watermark are committed.
             Err(OffsetError::NotAvailable) if offset <= replica.high_watermark() => replica.high_watermark(),
-            Err(error) => return Err(offset_error(error, partition.leader, partition.leader_epoch)),
+            Err(error) => return Err(convert_offset_error(error, partition.leader, partition.leader_epoch)),
         };
         let log_start = replica.log().start;
         // The start of the log and the end of its committed records are batch boundaries, so no read has to find them.
@@ -55,7 +55,7 @@ impl Replicas {
         // A read returns at least one batch, so one byte is enough to get the batch that contains the offset. No follower
         // may serve it.
         let boundary_read = Consume { from: offset, bytes: 1, wait: DELETION_TIMEOUT, from_anybody: false };
-        self.consume(now, partition_id, request_id, boundary_read, condition)
+        self.register_consumer(now, partition_id, request_id, boundary_read, condition)
     }
 
     /// Takes the next step of a deletion: trims the log to `requested_start`, or answers the request once that start is committed.
@@ -65,22 +65,22 @@ impl Replicas {
         request_id: RequestId,
         requested_start: Offset,
     ) {
-        let hosted = Hosted::of(&mut self.hosted, partition_id);
+        let hosted = HostedReplica::expect_in(&mut self.hosted, partition_id);
         let old_start = hosted.replica.log().start;
         let new_start = hosted.replica.trim(requested_start);
         if new_start > old_start {
             // The request keeps waiting until the new start is committed.
             self.apply_effects(partition_id);
         } else if old_start >= requested_start && hosted.replica.has_committed_start(requested_start) {
-            let answer = self.offsets_with_start(partition_id, requested_start);
+            let answer = self.offsets_answer_with_start(partition_id, requested_start);
             self.complete_consumer(partition_id, request_id, answer);
         }
     }
 
     /// Deletes the records before `start` from the stored log, and keeps their tombstones.
     pub(super) fn trim_log(&mut self, partition_id: PartitionId, start: Offset) {
-        let hosted = Hosted::of(&mut self.hosted, partition_id);
-        let writes_tombstones = self.feature_level >= TOMBSTONES;
+        let hosted = HostedReplica::expect_in(&mut self.hosted, partition_id);
+        let writes_tombstones = self.feature_level >= PRODUCER_TOMBSTONES;
         let tombstone_changes = hosted.tombstones.trim(start, &hosted.producers, writes_tombstones);
         // `chunks` is the index of the log's size and age.
         let bytes_before = hosted.chunks.bytes();
@@ -102,9 +102,9 @@ impl Replicas {
         leader_start: Offset,
         mut tombstones: DeletedBatches,
     ) {
-        let hosted = Hosted::of(&mut self.hosted, partition_id);
+        let hosted = HostedReplica::expect_in(&mut self.hosted, partition_id);
         let log = hosted.replica.log();
-        tombstones.truncate(valid_tombstone_count(&tombstones, leader_start));
+        tombstones.truncate(valid_prefix_len(&tombstones, leader_start));
         let is_empty_at_start = log.start == leader_start && log.end == leader_start;
         if !is_empty_at_start {
             return;
@@ -129,7 +129,7 @@ impl Replicas {
         partition_id: PartitionId,
         changes: impl IntoIterator<Item = What>,
     ) {
-        let tombstone_log_id = partition_id.tombstones();
+        let tombstone_log_id = partition_id.tombstone_log_id();
         for change in changes {
             // This counts simulated CPU time.
             effort::spend(1);
@@ -139,7 +139,7 @@ impl Replicas {
 }
 
 /// Returns how many of the first tombstones are non-empty, in order, and end at or before `leader_start`.
-fn valid_tombstone_count(tombstones: &DeletedBatches, leader_start: Offset) -> usize {
+fn valid_prefix_len(tombstones: &DeletedBatches, leader_start: Offset) -> usize {
     let mut previous_end = Offset::new(0);
     for (position, (_producer, batch)) in tombstones.iter().enumerate() {
         if batch.end() > leader_start || batch.count == 0 || batch.first < previous_end {

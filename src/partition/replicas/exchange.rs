@@ -202,7 +202,7 @@ pub struct Exchanged {
 }
 
 /// Returns the bytes that an answer counts against a grant: those of its records, or the overhead of its batches if that is more.
-pub(crate) fn record_bytes_of(answer: &Result<Answer, PartitionRequestError>) -> usize {
+pub(crate) fn charged_bytes_of(answer: &Result<Answer, PartitionRequestError>) -> usize {
     match answer {
         Ok(Answer::Consumed { batches, .. }) => super::tail::charged_bytes(batches),
         Ok(Answer::Produced { .. } | Answer::Offsets { .. }) | Err(_) => 0,

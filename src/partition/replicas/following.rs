@@ -1,7 +1,7 @@
 //! Sends this node's fetches to the partition leaders, and retries those that get no response.
 
 use super::Replicas;
-use super::hosted::{Hosted, SentFetch};
+use super::hosted::{HostedReplica, SentFetch};
 use super::io::Delivery;
 use super::message::OutOfRangeResponse;
 use crate::base::id::{NodeId, PartitionId};
@@ -30,7 +30,7 @@ impl Replicas {
                 return;
             }
         }
-        let hosted = Hosted::of(&mut self.hosted, id);
+        let hosted = HostedReplica::expect_in(&mut self.hosted, id);
         if let Some(sent_fetch) = hosted.sent_fetch
             && sent_fetch.leader == leader
             && sent_fetch.fetch == fetch
@@ -39,7 +39,7 @@ impl Replicas {
         }
         hosted.sent_fetch = Some(SentFetch { leader, fetch, sent_at: now });
         let retry_interval = self.settings.wait_max;
-        self.upstreams.schedule_check(now, leader, retry_interval);
+        self.upstreams.schedule_retry_check(now, leader, retry_interval);
         fetches_by_leader.entry(leader).or_default().push((id, fetch));
     }
 
@@ -64,7 +64,7 @@ impl Replicas {
             if !due_leaders.contains(&sent_fetch.leader) {
                 continue;
             }
-            self.upstreams.schedule_check(now, sent_fetch.leader, retry_interval);
+            self.upstreams.schedule_retry_check(now, sent_fetch.leader, retry_interval);
             // The timer is per leader, so this fetch may be too recent to count as lost.
             let is_presumed_lost = sent_fetch.sent_at + retry_interval / 2 <= now;
             if is_presumed_lost {
@@ -80,14 +80,14 @@ impl Replicas {
     /// Tombstones are the producer IDs and sequence numbers of deleted batches.
     pub(super) fn handle_out_of_range(&mut self, leader: NodeId, response: OutOfRangeResponse) {
         if self.next_fetch(response.partition) == Some((leader, response.fetch)) {
-            self.handle_delivery(leader, response.to_delivery());
+            self.handle_fetch_response(leader, response.to_delivery());
             let OutOfRangeResponse { partition, start: leader_log_start, deleted: tombstones, .. } = response;
             self.adopt_tombstones(partition, leader_log_start, tombstones);
         }
     }
 
     /// Handles a leader's fetch response for one partition.
-    pub(super) fn handle_delivery(&mut self, leader: NodeId, delivery: Delivery) {
+    pub(super) fn handle_fetch_response(&mut self, leader: NodeId, delivery: Delivery) {
         let Delivery { partition: id, fetched: mut response, records: batches } = delivery;
         let has_records = !batches.is_empty();
         // The response is matched against the replica's state, because `sent_fetch` is cleared while a retry is due.
@@ -105,11 +105,11 @@ impl Replicas {
             return;
         }
         // Records that do not fit on the disk or are damaged are dropped, and fetched again later.
-        let is_out_of_space = has_records && self.usage.is_at_limit();
+        let is_out_of_space = has_records && self.usage.is_at_byte_limit();
         if is_out_of_space || batches.iter().any(|batch| !records::is_sound(&batch.records)) {
             return;
         }
-        let hosted = Hosted::of(&mut self.hosted, id);
+        let hosted = HostedReplica::expect_in(&mut self.hosted, id);
         if self.is_disk_full {
             // This answers a log start query. `sent_fetch` stays set, so the query is repeated only after the retry interval.
             if let Answer::OutOfRange { start } = response.answer {

@@ -23,7 +23,7 @@ use crate::partition::retention::Chunks;
 
 /// A replica and its state on this node.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(super) struct Hosted {
+pub(super) struct HostedReplica {
     pub(super) replica: Replica,
     /// Distinguishes this replica from earlier and later ones of the same partition.
     pub(super) incarnation: u64,
@@ -40,9 +40,9 @@ pub(super) struct Hosted {
     /// Start and end of the log (its *mark*) when the last write batch was closed.
     closed_mark: Mark,
     /// Followers that have sent a fetch and wait for new records.
-    pub(super) parked: SortedMap<NodeId, Parked>,
+    pub(super) parked: SortedMap<NodeId, ParkedFetch>,
     /// Consumers that wait for new records, in the order of their requests.
-    pub(super) consumers: SortedMap<RequestId, Consumer>,
+    pub(super) consumers: SortedMap<RequestId, WaitingConsumer>,
     /// Fetch that the leader has not answered yet.
     pub(super) sent_fetch: Option<SentFetch>,
     /// Deadline under which the replica is registered in the node's timers.
@@ -57,9 +57,14 @@ pub(super) struct SentFetch {
     pub(super) sent_at: Instant,
 }
 
-impl Hosted {
-    pub(super) fn new(replica: Replica, incarnation: u64, stored: Stored, tombstones: Tombstones) -> Hosted {
-        Hosted {
+impl HostedReplica {
+    pub(super) fn new(
+        replica: Replica,
+        incarnation: u64,
+        stored: Stored,
+        tombstones: Tombstones,
+    ) -> HostedReplica {
+        HostedReplica {
             closed_high_watermark: replica.high_watermark(),
             closed_mark: replica.mark(),
             replica,
@@ -78,10 +83,10 @@ impl Hosted {
     /// Looks up a replica that is known to exist, because the caller has found it since the last metadata change.
     ///
     /// It takes the map instead of `Replicas`, so that the caller can still borrow its other fields.
-    pub(super) fn of(
-        hosted_by_partition: &mut SortedMap<PartitionId, Hosted>,
+    pub(super) fn expect_in(
+        hosted_by_partition: &mut SortedMap<PartitionId, HostedReplica>,
         id: PartitionId,
-    ) -> &mut Hosted {
+    ) -> &mut HostedReplica {
         hosted_by_partition.get_mut(&id).expect("the partition has a replica on this node")
     }
 
@@ -90,7 +95,7 @@ impl Hosted {
     /// It replaces the follower's previous fetch, and inherits its place in the flow control queue. If both ask for the same
     /// records, it also inherits the disk read.
     pub(super) fn park(&mut self, follower: NodeId, fetch: Fetch) {
-        let mut parked = Parked::new(fetch);
+        let mut parked = ParkedFetch::new(fetch);
         let has_stale_log_start = fetch.log_start() < self.replica.log().start;
         parked.needs_update = has_stale_log_start;
         if let Some(previous) = self.parked.remove(&follower) {
@@ -125,14 +130,14 @@ impl Hosted {
     }
 
     /// Removes the cached batches, producer state and retention index from `new_log_end` on, after the log was truncated.
-    pub(super) fn truncate(&mut self, tails: &mut Tails, new_log_end: Offset) {
+    pub(super) fn truncate_log_state(&mut self, tails: &mut Tails, new_log_end: Offset) {
         self.tail.truncate(tails, new_log_end);
         self.producers.truncate(new_log_end);
         self.chunks.truncate(new_log_end);
     }
 
     /// Clears the cached batches, producer state and retention index, after the log was replaced by an empty one.
-    pub(super) fn restart(&mut self, tails: &mut Tails) {
+    pub(super) fn clear_log_state(&mut self, tails: &mut Tails) {
         self.tail.clear(tails);
         self.producers.clear();
         self.chunks.clear();
@@ -144,7 +149,7 @@ impl Hosted {
     }
 
     /// Records that a write batch is closed, and returns what it makes durable for this replica.
-    pub(super) fn close_batch(&mut self) -> ClosedWrite {
+    pub(super) fn close_write_batch(&mut self) -> ClosedWrite {
         let high_watermark = self.replica.high_watermark();
         let has_high_watermark_changed = self.closed_high_watermark != high_watermark;
         self.closed_high_watermark = high_watermark;
@@ -163,7 +168,7 @@ impl Hosted {
             || self.tail.start_offset().is_some_and(|tail_start| tail_start <= durable_end);
         assert!(is_non_durable_part_cached, "what is not on the disk is in memory");
         assert!(self.tail.end_offset().is_none_or(|end| end == log.end), "the tail is the end of the log");
-        assert!(self.producers.end() <= log.end, "the producers' batches are in the log");
+        assert!(self.producers.end_offset() <= log.end, "the producers' batches are in the log");
     }
 }
 
@@ -177,7 +182,7 @@ pub(super) struct ClosedWrite {
 
 /// A follower's fetch that waits for new records.
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub(super) struct Parked {
+pub(super) struct ParkedFetch {
     pub(super) fetch: Fetch,
     /// Whether the follower gets a newer high watermark or log start even without records. It is set when the follower repeats
     /// this fetch, or when its log start is behind the leader's.
@@ -190,9 +195,9 @@ pub(super) struct Parked {
     pub(super) gathered_batches: Vec<Batch>,
 }
 
-impl Parked {
-    pub(super) fn new(fetch: Fetch) -> Parked {
-        Parked {
+impl ParkedFetch {
+    pub(super) fn new(fetch: Fetch) -> ParkedFetch {
+        ParkedFetch {
             fetch,
             needs_update: false,
             is_queued: false,
@@ -204,7 +209,7 @@ impl Parked {
 
 /// A consumer's request that waits at its partition.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-pub(super) struct Consumer {
+pub(super) struct WaitingConsumer {
     /// The request.
     pub(super) consume: Consume,
     pub(super) condition: WaitCondition,
@@ -218,7 +223,7 @@ pub(super) struct Consumer {
     pub(super) high_watermark_at_read: Option<Offset>,
 }
 
-impl Consumer {
+impl WaitingConsumer {
     /// Returns whether there are committed records that no disk read has looked for yet.
     pub(super) fn has_new_records(&self, high_watermark: Offset) -> bool {
         self.consume.from < high_watermark && self.high_watermark_at_read != Some(high_watermark)
@@ -258,7 +263,7 @@ pub(super) struct PendingRead {
     pub(super) from: Offset,
     /// Durable end of the log. Beyond it, the disk may still have records that were truncated.
     pub(super) disk_end: Offset,
-    /// [`Hosted::incarnation`] of the replica. If it has changed, the result is discarded.
+    /// [`HostedReplica::incarnation`] of the replica. If it has changed, the result is discarded.
     pub(super) incarnation: u64,
     /// Number of truncations of the log. If it has changed, the result is discarded.
     pub(super) truncations: u64,

@@ -83,7 +83,7 @@ pub struct Consume {
 }
 
 impl Consume {
-    /// A minimal read at offset 0, from whose answer [`log_start_in`] derives the start of the log.
+    /// A minimal read at offset 0, from whose answer [`log_start_from_answer`] derives the start of the log.
     ///
     /// Unlike [`PartitionRequest::Offsets`], it works even if the leader does not know the high watermark yet.
     pub(crate) const LOG_START_PROBE: Consume =
@@ -91,7 +91,7 @@ impl Consume {
 }
 
 /// Returns the start of the log, according to the answer to [`Consume::LOG_START_PROBE`] or to [`PartitionRequest::Offsets`].
-pub(crate) fn log_start_in(answer: &Result<Answer, PartitionRequestError>) -> Option<Offset> {
+pub(crate) fn log_start_from_answer(answer: &Result<Answer, PartitionRequestError>) -> Option<Offset> {
     match answer {
         Ok(Answer::Offsets { start, .. }) | Err(PartitionRequestError::OutOfRange { start, .. }) => {
             Some(*start)
@@ -258,7 +258,7 @@ impl From<ProduceError> for PartitionRequestError {
 /// Converts the error of a replica that cannot report its high watermark into the error for a client.
 ///
 /// `leader` and `epoch` are the partition's current leader and leader epoch, to which the client is redirected.
-pub(super) fn offset_error(
+pub(super) fn convert_offset_error(
     error: OffsetError,
     leader: Option<NodeId>,
     epoch: LeaderEpoch,

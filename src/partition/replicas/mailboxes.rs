@@ -10,7 +10,7 @@ use std::collections::{BTreeSet, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use super::due::Due as _;
-use super::exchange::{Addressed, Exchange, MailboxId, questions_max, record_bytes_of};
+use super::exchange::{Addressed, Exchange, MailboxId, charged_bytes_of, questions_max};
 use super::io::{Answer, PartitionRequestError};
 use crate::base::fair::FairQueue;
 use crate::base::id::{NodeEpoch, PartitionId, RequestId};
@@ -160,7 +160,7 @@ impl Mailbox {
             && answers.len() < questions_max()
             && let Some(tagged_answer) = self.ready_answers.pop_front()
         {
-            reply_bytes += record_bytes_of(&tagged_answer.answer);
+            reply_bytes += charged_bytes_of(&tagged_answer.answer);
             answers.push(tagged_answer);
         }
         self.ready_bytes -= reply_bytes;
@@ -264,7 +264,7 @@ impl Mailboxes {
     }
 
     /// Returns the origin of a request, if it is a question of an exchange.
-    pub(super) fn origin(&self, request_id: RequestId) -> Option<QuestionOrigin> {
+    pub(super) fn exchange_origin(&self, request_id: RequestId) -> Option<QuestionOrigin> {
         self.questions.get(&request_id).copied()
     }
 
@@ -297,7 +297,7 @@ impl Mailboxes {
         for poll in mailbox.polls.iter_mut().filter(|poll| Some(poll.request_id) == origin.exchange_id) {
             poll.pending_batch_count -= 1;
         }
-        let actual_bytes = record_bytes_of(&answer);
+        let actual_bytes = charged_bytes_of(&answer);
         // Correct the partition's share of the fair queue by the difference between the estimated and the actual size.
         let difference = actual_bytes.abs_diff(origin.expected_bytes);
         if actual_bytes > origin.expected_bytes {
@@ -316,7 +316,7 @@ impl Mailboxes {
 
     /// Returns whether a request is a question whose mailbox was dropped.
     pub(super) fn is_mailbox_dropped(&self, request_id: RequestId) -> bool {
-        let Some(origin) = self.origin(request_id) else { return false };
+        let Some(origin) = self.exchange_origin(request_id) else { return false };
         let Some(mailbox) = self.by_session.get(&origin.session) else { return true };
         // The session may have got a new mailbox since.
         mailbox.number() != origin.mailbox_number
@@ -331,7 +331,7 @@ impl Mailboxes {
         read_bytes: usize,
         has_backlog: bool,
     ) -> bool {
-        let Some(origin) = self.origin(request_id) else { return false };
+        let Some(origin) = self.exchange_origin(request_id) else { return false };
         let Some(mailbox) = self.touch_mailbox(origin) else { return false };
         if mailbox.has_unused_grant() && mailbox.queued_reads.is_empty() {
             return false;
@@ -347,7 +347,8 @@ impl Mailboxes {
 
     /// Returns the maximum size of a read that has waited in the queue. Without a mailbox there is no limit.
     pub(super) fn queued_read_bytes_max(&self, request_id: RequestId) -> usize {
-        let mailbox = self.origin(request_id).and_then(|origin| self.by_session.get(&origin.session));
+        let mailbox =
+            self.exchange_origin(request_id).and_then(|origin| self.by_session.get(&origin.session));
         mailbox.map_or(usize::MAX, |mailbox| mailbox.last_grant_bytes)
     }
 
@@ -368,7 +369,7 @@ impl Mailboxes {
     /// Processes the changed sessions until one has a queued read that fits its grant, and returns that read.
     ///
     /// For a session without such a read, it builds the replies that are due and updates the timer.
-    pub(super) fn next_granted_read(&mut self, now: Instant) -> Option<(PartitionId, RequestId)> {
+    pub(super) fn process_until_granted_read(&mut self, now: Instant) -> Option<(PartitionId, RequestId)> {
         while let Some(session) = self.changed_sessions.first().copied() {
             if let Some(mailbox) = self.by_session.get_mut(&session) {
                 if mailbox.has_unused_grant()
@@ -396,8 +397,8 @@ impl Mailboxes {
         None
     }
 
-    /// Returns whether [`next_granted_read`](Self::next_granted_read) has work.
-    pub(super) fn has_changed_sessions(&self) -> bool {
+    /// Returns whether [`process_until_granted_read`](Self::process_until_granted_read) has work.
+    pub(super) fn has_unprocessed_changes(&self) -> bool {
         !self.changed_sessions.is_empty()
     }
 
@@ -417,7 +418,7 @@ impl Mailboxes {
     }
 
     /// Drops all mailboxes at shutdown, after replying to their polls with the answers that are ready.
-    pub(super) fn abandon(&mut self) {
+    pub(super) fn shut_down(&mut self) {
         for mut mailbox in core::mem::take(&mut self.by_session).into_values() {
             while let Some(poll) = mailbox.polls.pop_front() {
                 self.replies.push_back(mailbox.take_reply(&poll));
@@ -479,10 +480,10 @@ mod tests {
         let mut mailboxes = Mailboxes::default();
         assert!(admits(&mut mailboxes, 7, 1));
         let request_id = mailboxes.register_question(7, 0, &question());
-        assert_eq!(mailboxes.next_granted_read(NOW), None);
+        assert_eq!(mailboxes.process_until_granted_read(NOW), None);
         assert!(!admits(&mut mailboxes, 8, 0));
         mailboxes.handle_timeout(NOW + WAIT_MAX);
-        assert_eq!(mailboxes.next_granted_read(NOW + WAIT_MAX), None);
+        assert_eq!(mailboxes.process_until_granted_read(NOW + WAIT_MAX), None);
         assert_eq!(mailboxes.deliver(request_id, Err(PartitionRequestError::Busy)), None);
         assert!(!admits(&mut mailboxes, 8, 0));
     }
@@ -505,11 +506,11 @@ mod tests {
         let question =
             Addressed { partition, epoch, question: Question::Plain(PartitionRequest::Consume(consume)) };
         let [first, ..] = [1, 2, 3].map(|tag| mailboxes.register_question(7, tag, &question));
-        let origin = mailboxes.origin(first).unwrap();
+        let origin = mailboxes.exchange_origin(first).unwrap();
         mailboxes.reserve(origin, 1000);
-        assert_eq!((mailboxes.next_granted_read(now), mailboxes.replies.len()), (None, 0));
+        assert_eq!((mailboxes.process_until_granted_read(now), mailboxes.replies.len()), (None, 0));
         mailboxes.release(origin, 1000);
-        assert_eq!((mailboxes.next_granted_read(now), mailboxes.replies.len()), (None, 2));
+        assert_eq!((mailboxes.process_until_granted_read(now), mailboxes.replies.len()), (None, 2));
     }
 
     #[test]
@@ -517,10 +518,13 @@ mod tests {
         let mut mailboxes = Mailboxes::default();
         assert!(admits(&mut mailboxes, 7, 1));
         let request_id = mailboxes.register_question(7, 0, &question());
-        let origin = mailboxes.origin(request_id).unwrap();
+        let origin = mailboxes.exchange_origin(request_id).unwrap();
         mailboxes.reserve(origin, 1000);
-        mailboxes.abandon();
-        assert_eq!((mailboxes.next_granted_read(NOW), mailboxes.has_changed_sessions()), (None, false));
+        mailboxes.shut_down();
+        assert_eq!(
+            (mailboxes.process_until_granted_read(NOW), mailboxes.has_unprocessed_changes()),
+            (None, false)
+        );
         assert!(admits(&mut mailboxes, 7, 0));
         for change in [Mailboxes::release, Mailboxes::reserve] {
             change(&mut mailboxes, origin, 1000);

@@ -106,7 +106,7 @@ use serde::{Deserialize, Serialize};
 
 use self::due::Due as _;
 use self::exchange::Exchanged;
-use self::hosted::{Hosted, PendingRead, Turn};
+use self::hosted::{HostedReplica, PendingRead, Turn};
 use self::io::{Message, Output, PartitionRequestError};
 use self::mailboxes::{ExchangeReply, Mailboxes, TaggedAnswer};
 use self::message::{Action, DeliveriesByFollower, ReplicaMessage};
@@ -162,7 +162,7 @@ pub struct Replicas {
     /// Logs on the disk without a replica yet, including tombstone logs.
     stored: SortedMap<PartitionId, Stored>,
     /// The running replicas.
-    hosted: SortedMap<PartitionId, Hosted>,
+    hosted: SortedMap<PartitionId, HostedReplica>,
     /// Incarnation of the replica that was started last. Incarnations distinguish successive replicas of one partition.
     last_incarnation: u64,
     /// Partitions that have changed since they were last processed.
@@ -299,7 +299,7 @@ impl Replicas {
             let partitions: Vec<PartitionId> =
                 self.stored.keys().chain(self.hosted.keys()).copied().collect();
             for id in partitions {
-                self.remove(id);
+                self.remove_partition(id);
             }
         }
         self.all(metadata)
@@ -323,7 +323,7 @@ impl Replicas {
             // A partition without a view has been deleted.
             match View::of(metadata, *id, &extra_nodes) {
                 Some(view) => self.apply_view(now, session, *id, view),
-                None => self.remove(*id),
+                None => self.remove_partition(*id),
             }
         }
     }
@@ -340,7 +340,7 @@ impl Replicas {
             return;
         }
         if !view.partition.replicas.contains(&self.own) {
-            self.remove(id);
+            self.remove_partition(id);
             return;
         }
         let empty_log = || {
@@ -349,21 +349,21 @@ impl Replicas {
             Stored::new(id, start, high_watermark)
         };
         let mut stored = self.stored.remove(&id).unwrap_or_else(empty_log);
-        let tombstone_log = self.stored.remove(&id.tombstones());
+        let tombstone_log = self.stored.remove(&id.tombstone_log_id());
         let tombstones = Tombstones::recover(&mut stored, tombstone_log);
         self.last_incarnation += 1;
         let recovered_state = stored.replica();
         let replica =
             Replica::start((self.own, session), id, self.settings.replica, recovered_state, view, now);
-        self.hosted.insert(id, Hosted::new(replica, self.last_incarnation, stored, tombstones));
+        self.hosted.insert(id, HostedReplica::new(replica, self.last_incarnation, stored, tombstones));
         self.apply_effects(id);
     }
 
     /// Removes the replica and the log of a partition that this node no longer holds.
-    fn remove(&mut self, id: PartitionId) {
+    fn remove_partition(&mut self, id: PartitionId) {
         effort::spend(REPLICA_EFFORT);
         let stored = self.stored.remove(&id);
-        let tombstone_log = self.stored.remove(&id.tombstones());
+        let tombstone_log = self.stored.remove(&id.tombstone_log_id());
         let has_tombstones =
             tombstone_log.is_some() || self.hosted.get(&id).is_some_and(|hosted| hosted.tombstones.has_log());
         if has_tombstones {
@@ -389,7 +389,7 @@ impl Replicas {
     }
 
     /// Stops a replica. The producers and consumers that wait for it get an error.
-    fn stop_replica(&mut self, id: PartitionId, hosted: &mut Hosted) {
+    fn stop_replica(&mut self, id: PartitionId, hosted: &mut HostedReplica) {
         hosted.replica.step_down();
         while let Some(effect) = hosted.replica.poll() {
             if let Effect::Reply { request: request_id, result } = effect {
@@ -404,7 +404,7 @@ impl Replicas {
         effort::spend(REPLICA_EFFORT);
         let mut is_removed = false;
         let has_unwritten_changes = loop {
-            let hosted = Hosted::of(&mut self.hosted, id);
+            let hosted = HostedReplica::expect_in(&mut self.hosted, id);
             let Some(effect) = hosted.replica.poll() else { break hosted.has_unwritten_changes() };
             match effect {
                 Effect::Append(batch) => {
@@ -422,18 +422,18 @@ impl Replicas {
                     hosted.tail.push(&mut self.tails, id, batch.clone());
                     self.open_bytes += record_bytes;
                     let is_catching_up = !hosted.replica.view().partition.in_sync.contains(&self.own);
-                    self.usage.accept(record_bytes, is_catching_up);
+                    self.usage.count_accepted(record_bytes, is_catching_up);
                     self.queue_change(id, What::Append(batch));
                 }
                 Effect::Truncate(end) => {
-                    hosted.truncate(&mut self.tails, end);
+                    hosted.truncate_log_state(&mut self.tails, end);
                     self.queue_change(id, What::Truncate(end));
                 }
                 Effect::Trim(start) => self.trim_log(id, start),
                 // The log is discarded, and an empty one begins at `start`.
                 Effect::Restart(start) => {
                     self.deleted_bytes += hosted.chunks.bytes();
-                    hosted.restart(&mut self.tails);
+                    hosted.clear_log_state(&mut self.tails);
                     let no_tombstones = [];
                     let tombstone_changes = hosted.tombstones.replace(start, &no_tombstones);
                     self.queue_tombstone_changes(id, tombstone_changes);
@@ -446,7 +446,7 @@ impl Replicas {
             }
         };
         if is_removed {
-            self.remove(id);
+            self.remove_partition(id);
             return;
         }
         self.touched.insert(id);
@@ -466,10 +466,10 @@ impl Replicas {
             ReplicaMessage::Replication(Message::Fetch(fetches)) => self.handle_fetches(now, from, fetches),
             ReplicaMessage::Replication(Message::Fetched(deliveries)) => {
                 if deliveries.iter().any(|delivery| !delivery.records.is_empty()) {
-                    self.upstreams.postpone_check(now, from, &self.settings);
+                    self.upstreams.postpone_retry_check(now, from, &self.settings);
                 }
                 for delivery in deliveries {
-                    self.handle_delivery(from, delivery);
+                    self.handle_fetch_response(from, delivery);
                 }
             }
             ReplicaMessage::Probe(probe) => self.send(from, ReplicaMessage::Echo(probe)),
@@ -542,9 +542,9 @@ impl Replicas {
             while work_done < work_limit {
                 let sent_bytes = if includes_touched && let Some(id) = self.pop_touched() {
                     self.settle_replica(now, id, &mut deliveries, &mut fetches)
-                } else if let Some((follower, id)) = self.windows.pop_admitted() {
+                } else if let Some((follower, id)) = self.windows.pop_unblocked() {
                     self.answer_follower(follower, id, Turn::Granted, &mut deliveries)
-                } else if let Some((id, request_id)) = self.mailboxes.next_granted_read(now) {
+                } else if let Some((id, request_id)) = self.mailboxes.process_until_granted_read(now) {
                     self.answer_consumer(id, request_id, Turn::Granted)
                 } else {
                     break;
@@ -576,7 +576,7 @@ impl Replicas {
         fetches: &mut SortedMap<NodeId, Vec<(PartitionId, Fetch)>>,
     ) -> usize {
         self.apply_retention(now, id);
-        if let Some(Hosted { tombstones, producers, .. }) = self.hosted.get_mut(&id) {
+        if let Some(HostedReplica { tombstones, producers, .. }) = self.hosted.get_mut(&id) {
             let tombstone_change = tombstones.expire(now, self.settings.retries_within, producers);
             self.queue_tombstone_changes(id, tombstone_change);
         }
@@ -603,7 +603,7 @@ impl Replicas {
     pub(crate) fn has_unsettled_work(&self) -> bool {
         !self.touched.is_empty()
             || self.windows.has_unblocked_followers()
-            || self.mailboxes.has_changed_sessions()
+            || self.mailboxes.has_unprocessed_changes()
     }
 
     /// Supplies the current wall-clock time. The node calls this every few seconds.
@@ -636,8 +636,8 @@ impl Replicas {
     fn apply_retention(&mut self, now: Instant, id: PartitionId) {
         let trusted_time = self.wall_clock.and_then(|clock| clock.trusted_time_at(now));
         let Some(hosted) = self.hosted.get_mut(&id) else { return };
-        hosted.chunks.mark_received(now);
-        let Hosted { replica, chunks, .. } = hosted;
+        hosted.chunks.set_missing_receive_times(now);
+        let HostedReplica { replica, chunks, .. } = hosted;
         let retention = replica.view().retention;
         let is_leader = replica.leads().is_some();
         if !is_leader || retention.keeps_everything() {
@@ -716,7 +716,7 @@ impl Replicas {
         for (id, mut hosted) in core::mem::take(&mut self.hosted) {
             self.stop_replica(id, &mut hosted);
         }
-        self.mailboxes.abandon();
+        self.mailboxes.shut_down();
         self.timers.clear();
         self.touched.clear();
         self.tails = Tails::default();
@@ -770,7 +770,7 @@ impl Replicas {
         }
         assert_eq!(
             (batch_count, bytes),
-            (self.tails.batch_count(), self.tails.bytes()),
+            (self.tails.batch_count(), self.tails.record_bytes()),
             "the tails are counted"
         );
         let timers = self.hosted.iter().filter_map(|(id, hosted)| hosted.timer.map(|at| (at, *id)));

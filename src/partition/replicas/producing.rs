@@ -95,13 +95,13 @@ impl Replicas {
         expected_epoch: Option<LeaderEpoch>,
         question: Question,
     ) {
-        if let Err(error) = self.dispatch(now, request_id, partition_id, expected_epoch, question) {
+        if let Err(error) = self.dispatch_question(now, request_id, partition_id, expected_epoch, question) {
             self.reply(request_id, Err(error));
         }
     }
 
     /// Responds to a request, or parks it at its partition. If this returns an error, the caller must send it as the response.
-    fn dispatch(
+    fn dispatch_question(
         &mut self,
         now: Instant,
         request_id: RequestId,
@@ -135,21 +135,21 @@ impl Replicas {
             }
             Question::Plain(PartitionRequest::Consume(consume)) => {
                 let condition = WaitCondition::Records { range_end: None };
-                self.consume(now, partition_id, request_id, consume, condition)?;
+                self.register_consumer(now, partition_id, request_id, consume, condition)?;
             }
             Question::Range(consume, range_end) => {
                 let condition = WaitCondition::Records { range_end: Some(range_end) };
-                self.consume(now, partition_id, request_id, consume, condition)?;
+                self.register_consumer(now, partition_id, request_id, consume, condition)?;
             }
             // A lookup of the leader epoch of a record.
             Question::Epoch(consume) => {
-                self.consume(now, partition_id, request_id, consume, WaitCondition::Epoch)?;
+                self.register_consumer(now, partition_id, request_id, consume, WaitCondition::Epoch)?;
             }
             Question::Plain(PartitionRequest::Offsets) => {
-                let offsets = self.offsets(partition_id)?;
+                let offsets = self.offsets_answer(partition_id)?;
                 self.reply(request_id, Ok(offsets));
             }
-            Question::Delete(offset) => self.delete(now, partition_id, request_id, offset)?,
+            Question::Delete(offset) => self.handle_delete_request(now, partition_id, request_id, offset)?,
         }
         Ok(())
     }
@@ -206,7 +206,9 @@ impl Replicas {
                 hosted.replica.produced_before(request_id, acks, deadline, original_batch);
             }
             // The batch that must precede this one is not in the log.
-            Sequel::Next if preceding_batch.is_some_and(|batch| !hosted.producers.contains(batch)) => {
+            Sequel::Next
+                if preceding_batch.is_some_and(|batch| !hosted.producers.contains_batch_or_later(batch)) =>
+            {
                 return Err(PartitionRequestError::NotAvailable);
             }
             Sequel::Next | Sequel::Gap { .. } => {
@@ -234,7 +236,7 @@ impl Replicas {
             self.reply(request_id, Ok(PRODUCED_WITHOUT_OFFSET));
         } else {
             self.waiting_producer_count += 1;
-            self.arrivals.begin(request_id, now);
+            self.arrivals.record_arrival(request_id, now);
         }
         self.apply_effects(partition_id);
         Ok(())
@@ -269,7 +271,9 @@ impl Replicas {
     #[doc(hidden)]
     #[must_use]
     pub fn remembers(&self, partition_id: PartitionId, producer_sequence: Stamp) -> bool {
-        self.hosted.get(&partition_id).is_some_and(|hosted| hosted.producers.contains(producer_sequence))
+        self.hosted
+            .get(&partition_id)
+            .is_some_and(|hosted| hosted.producers.contains_batch_or_later(producer_sequence))
     }
 
     /// Checks whether a batch of this many bytes would be accepted now.
@@ -292,13 +296,13 @@ impl Replicas {
     }
 
     /// Returns the arrival times of the produce requests that were answered since the last call, for latency metrics.
-    pub(crate) fn drain_arrivals(&mut self) -> impl Iterator<Item = Instant> {
+    pub(crate) fn drain_answered_arrival_times(&mut self) -> impl Iterator<Item = Instant> {
         self.arrivals.drain()
     }
 
     pub(super) fn reply_to_producer(&mut self, request_id: RequestId, result: Result<Offset, ProduceError>) {
         self.waiting_producer_count -= 1;
-        self.arrivals.end(request_id);
+        self.arrivals.record_answer(request_id);
         let answer = result.map(|base_offset| Answer::Produced { first: Some(base_offset) });
         self.reply(request_id, answer.map_err(PartitionRequestError::from));
     }

@@ -6,7 +6,7 @@
 use core::ops::Range;
 
 use super::Replicas;
-use super::hosted::{Hosted, PendingRead, Reader};
+use super::hosted::{HostedReplica, PendingRead, Reader};
 use super::io::Output;
 use super::message::Action;
 use crate::base::id::{Offset, PartitionId, ReadId};
@@ -23,7 +23,7 @@ pub(super) enum RecordSource {
     OnDisk(Read),
 }
 
-impl Hosted {
+impl HostedReplica {
     /// Finds the records at these offsets.
     pub(super) fn locate_records(
         &self,
@@ -61,7 +61,7 @@ impl Hosted {
 impl Replicas {
     /// Queues a disk read for a waiting reader, and reserves its bytes in the reader's flow control window or mailbox.
     pub(super) fn queue_read(&mut self, reader: Reader, read: Read) {
-        let hosted = Hosted::of(&mut self.hosted, read.partition);
+        let hosted = HostedReplica::expect_in(&mut self.hosted, read.partition);
         self.last_read = self.last_read.next();
         let read_id = self.last_read;
         let reserved_bytes = read.bytes;
@@ -72,7 +72,7 @@ impl Replicas {
                 self.windows.reserve(follower, reserved_bytes);
                 None
             }
-            Reader::Consumer(request_id) => self.mailboxes.origin(request_id),
+            Reader::Consumer(request_id) => self.mailboxes.exchange_origin(request_id),
         };
         if let Some(origin) = origin {
             self.mailboxes.reserve(origin, reserved_bytes);
@@ -82,7 +82,7 @@ impl Replicas {
             from: read.from,
             disk_end: hosted.replica.log().durable,
             incarnation: hosted.incarnation,
-            truncations: hosted.replica.truncations(),
+            truncations: hosted.replica.truncation_count(),
             reader,
             reserved_bytes,
             origin,
@@ -137,7 +137,7 @@ impl Replicas {
         // The replica is processed again, even if the result is discarded.
         self.touched.insert(partition);
         let Some(replica) = self.replica(partition) else { return };
-        let was_truncated_since = replica.truncations() != truncations;
+        let was_truncated_since = replica.truncation_count() != truncations;
         if was_truncated_since || batches.is_empty() {
             return;
         }

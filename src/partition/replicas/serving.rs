@@ -14,18 +14,18 @@
 //! follower from catching up.
 
 use super::Replicas;
-use super::hosted::{Hosted, Parked, Reader, Turn};
+use super::hosted::{HostedReplica, ParkedFetch, Reader, Turn};
 use super::io::{Delivery, Message};
 use super::message::{DeliveriesByFollower, OutOfRangeResponse, ReplicaMessage, WindowProbe};
 use super::reading::RecordSource;
 use super::tail::charged_bytes;
 use super::window::TransferProgress;
 use crate::base::effort;
-use crate::base::features::{PIPELINED_FETCHES, TOMBSTONES};
+use crate::base::features::{PIPELINED_FETCHES, PRODUCER_TOMBSTONES};
 use crate::base::id::{NodeId, Offset, PartitionId};
 use crate::base::primitives::to_u64;
 use crate::base::time::Instant;
-use crate::partition::log::BATCHES_PER_READ;
+use crate::partition::log::BATCHES_PER_READ_MAX;
 use crate::partition::replica::Replica;
 use crate::partition::replica::io::{Answer, Batch, Fetch, FetchRefusal, Fetched};
 
@@ -115,7 +115,7 @@ impl Replicas {
         let mut is_deferred = false;
         match response.answer {
             Answer::Matches { .. } => {
-                is_deferred = self.windows.defer_if_too_many_copies(follower, partition, fetch);
+                is_deferred = self.windows.defer_if_too_many_stale_transfers(follower, partition, fetch);
                 if !is_deferred {
                     hosted.park(follower, fetch);
                 }
@@ -134,9 +134,9 @@ impl Replicas {
                 if is_behind_log_start
                     && has_empty_log
                     && accepts_pipelining(self.feature_level, &hosted.replica, follower, &fetch)
-                    && !self.windows.has_too_many_copies(follower, partition, &fetch_after_restart)
+                    && !self.windows.has_too_many_stale_transfers(follower, partition, &fetch_after_restart)
                 {
-                    hosted.parked.insert(follower, Parked::new(fetch_after_restart));
+                    hosted.parked.insert(follower, ParkedFetch::new(fetch_after_restart));
                 }
                 match self.response_with_tombstones(partition, &response) {
                     Some(with_tombstones) => {
@@ -162,7 +162,7 @@ impl Replicas {
         // A follower that only queries the log start keeps its own tombstones if its log already starts there.
         let is_log_start_query = response.fetch.at == Fetch::LOG_START_QUERY_OFFSET;
         let keeps_own_tombstones = is_log_start_query && response.fetch.log_start() == start;
-        if self.feature_level < TOMBSTONES || keeps_own_tombstones {
+        if self.feature_level < PRODUCER_TOMBSTONES || keeps_own_tombstones {
             return None;
         }
         let hosted = self.hosted.get(&partition)?;
@@ -260,7 +260,7 @@ impl Replicas {
 
     /// Sends a follower the records that were read for it.
     pub(super) fn on_follower_read(&mut self, follower: NodeId, partition: PartitionId, batches: Vec<Batch>) {
-        let hosted = Hosted::of(&mut self.hosted, partition);
+        let hosted = HostedReplica::expect_in(&mut self.hosted, partition);
         let parked = hosted.parked.get(&follower).expect("the follower waits");
         let response = hosted.replica.serve_again(follower, parked.fetch);
         if matches!(response.answer, Answer::Matches { .. })
@@ -299,10 +299,13 @@ impl Replicas {
         let has_more = last_batch.end() < hosted.replica.log().end;
         let lacks_pipelining = !accepts_pipelining(self.feature_level, &hosted.replica, follower, &fetch);
         // Less than half of what a full response would carry, both in bytes and in batches.
-        let is_short = charged_bytes(&batches) < chunk_bytes_max / 2 && batches.len() < BATCHES_PER_READ / 2;
+        let is_short =
+            charged_bytes(&batches) < chunk_bytes_max / 2 && batches.len() < BATCHES_PER_READ_MAX / 2;
         let can_gather_more = has_more && is_short && fits_in_chunk;
         if lacks_pipelining && can_gather_more {
-            hosted.parked.insert(follower, Parked { gathered_batches: batches, ..Parked::new(fetch) });
+            hosted
+                .parked
+                .insert(follower, ParkedFetch { gathered_batches: batches, ..ParkedFetch::new(fetch) });
             // A touched partition is processed again, which starts the next read.
             self.touched.insert(partition);
             return None;
@@ -310,7 +313,7 @@ impl Replicas {
         self.windows.on_chunk_sent(follower, partition, fetch, last_batch.end(), charged_bytes(&batches));
         if has_more && !lacks_pipelining {
             let predicted_fetch = Fetch { at: last_batch.end(), last_epoch: Some(last_batch.epoch), ..fetch };
-            hosted.parked.insert(follower, Parked::new(predicted_fetch));
+            hosted.parked.insert(follower, ParkedFetch::new(predicted_fetch));
             self.touched.insert(partition);
         }
         Some(Delivery { partition, fetched: response, records: batches })

@@ -13,7 +13,7 @@ use crate::base::effort;
 use crate::base::id::{Offset, PartitionId};
 use crate::base::knobs::Knob;
 use crate::base::sorted_map::SortedMap;
-use crate::partition::log::BATCHES_PER_READ;
+use crate::partition::log::BATCHES_PER_READ_MAX;
 use crate::partition::replica::io::Batch;
 
 /// Approximate memory for a batch without its records, in bytes.
@@ -47,7 +47,7 @@ pub(super) struct Tails {
 
 impl Tails {
     /// Counts a new batch, and returns its sequence number.
-    fn add(&mut self, partition: PartitionId, record_bytes: usize) -> u64 {
+    fn register_batch(&mut self, partition: PartitionId, record_bytes: usize) -> u64 {
         effort::spend(1);
         let sequence = self.next_sequence;
         self.partition_by_sequence.insert(sequence, partition);
@@ -56,7 +56,7 @@ impl Tails {
         sequence
     }
 
-    fn remove(&mut self, sequence: u64, record_bytes: usize) {
+    fn unregister_batch(&mut self, sequence: u64, record_bytes: usize) {
         effort::spend(1);
         self.partition_by_sequence.remove(&sequence);
         self.bytes -= record_bytes;
@@ -72,7 +72,7 @@ impl Tails {
     }
 
     /// Returns the bytes of records in all batches, without overhead.
-    pub(super) fn bytes(&self) -> usize {
+    pub(super) fn record_bytes(&self) -> usize {
         self.bytes
     }
 
@@ -95,7 +95,7 @@ pub(super) struct Tail {
 
 impl Tail {
     pub(super) fn push(&mut self, tails: &mut Tails, partition: PartitionId, batch: Batch) {
-        let sequence = tails.add(partition, batch.records.len());
+        let sequence = tails.register_batch(partition, batch.records.len());
         self.batches.push_back((sequence, batch));
     }
 
@@ -109,13 +109,13 @@ impl Tail {
                 self.batches.push_back((sequence, batch));
                 return;
             }
-            tails.remove(sequence, batch.records.len());
+            tails.unregister_batch(sequence, batch.records.len());
         }
     }
 
     pub(super) fn clear(&mut self, tails: &mut Tails) {
         for (sequence, batch) in self.batches.drain(..) {
-            tails.remove(sequence, batch.records.len());
+            tails.unregister_batch(sequence, batch.records.len());
         }
     }
 
@@ -123,7 +123,7 @@ impl Tail {
     pub(super) fn try_evict_first(&mut self, tails: &mut Tails, durable_end: Offset) -> bool {
         let evicted = self.batches.pop_front_if(|(_, batch)| batch.end() <= durable_end);
         let Some((sequence, batch)) = evicted else { return false };
-        tails.remove(sequence, batch.records.len());
+        tails.unregister_batch(sequence, batch.records.len());
         true
     }
 
@@ -157,7 +157,7 @@ impl Tail {
         let mut remaining_bytes = bytes_max.saturating_sub(first_batch.records.len());
         let mut batches = Vec::new();
         // The simulator may lower the limit.
-        let batches_max = Knob::BatchesPerRead.or(BATCHES_PER_READ);
+        let batches_max = Knob::BatchesPerRead.or(BATCHES_PER_READ_MAX);
         for (_, batch) in self.batches.range(first_index..).take(batches_max) {
             let is_first = batch.first == first_batch.first;
             if !is_first {
@@ -219,12 +219,12 @@ mod tests {
         let mut tails = Tails::default();
         let mut tail = tail(&mut tails);
         tail.truncate(&mut tails, Offset::new(7));
-        assert_eq!((read(&tail, 3, 12, 100), tails.bytes()), (Some(vec![3, 5]), 20));
+        assert_eq!((read(&tail, 3, 12, 100), tails.record_bytes()), (Some(vec![3, 5]), 20));
         assert_eq!(tail.end_offset(), Some(Offset::new(7)));
         assert!(tail.try_evict_first(&mut tails, Offset::new(6)));
         assert!(!tail.try_evict_first(&mut tails, Offset::new(6)));
-        assert_eq!((tail.start_offset(), tails.bytes()), (Some(Offset::new(5)), 10));
+        assert_eq!((tail.start_offset(), tails.record_bytes()), (Some(Offset::new(5)), 10));
         tail.clear(&mut tails);
-        assert_eq!((tail.start_offset(), tails.bytes(), tails.batch_count()), (None, 0, 0));
+        assert_eq!((tail.start_offset(), tails.record_bytes(), tails.batch_count()), (None, 0, 0));
     }
 }

@@ -181,7 +181,7 @@ impl Tombstones {
         // All expired deletions are removed, and the last one has the highest offset.
         let last_expired_deletion = self.deletions.drain(..expired_count).next_back()?;
         let expired_until = last_expired_deletion.start;
-        producers.trim(expired_until);
+        producers.forget_before(expired_until);
         let tombstone_log_end = self.end?;
         if expired_until < tombstone_log_end {
             return Some(What::Trim(expired_until));

@@ -41,7 +41,7 @@ impl Upstreams {
     }
 
     /// Schedules a check of a leader after `delay`, unless one is scheduled already.
-    pub(super) fn schedule_check(&mut self, now: Instant, leader: NodeId, delay: Duration) {
+    pub(super) fn schedule_retry_check(&mut self, now: Instant, leader: NodeId, delay: Duration) {
         self.0.entry(leader).or_insert(Upstream { checked_at: now, next_check_at: now + delay });
     }
 
@@ -49,7 +49,7 @@ impl Upstreams {
     ///
     /// The missing responses are probably queued behind those records, so a retry is not needed yet. The time between two
     /// checks is still limited to [`Settings::fetch_interval_max`].
-    pub(super) fn postpone_check(&mut self, now: Instant, leader: NodeId, settings: &Settings) {
+    pub(super) fn postpone_retry_check(&mut self, now: Instant, leader: NodeId, settings: &Settings) {
         if let Some(upstream) = self.0.get_mut(&leader) {
             let fetch_timeout = settings.wait_max;
             let next_check_at_max = upstream.checked_at + settings.fetch_interval_max();

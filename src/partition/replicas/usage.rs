@@ -20,7 +20,7 @@ pub(super) struct Usage {
 }
 
 impl Usage {
-    pub(super) fn accept(&mut self, record_bytes: usize, is_catching_up: bool) {
+    pub(super) fn count_accepted(&mut self, record_bytes: usize, is_catching_up: bool) {
         let bytes = to_u64(record_bytes) + BATCH_DISK_OVERHEAD_BYTES;
         self.accepted_bytes += bytes;
         if is_catching_up {
@@ -28,7 +28,7 @@ impl Usage {
         }
     }
 
-    pub(super) fn is_at_limit(&self) -> bool {
+    pub(super) fn is_at_byte_limit(&self) -> bool {
         self.limit.is_some_and(|limit| self.accepted_bytes >= limit)
     }
 }

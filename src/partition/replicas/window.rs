@@ -166,7 +166,7 @@ impl Windows {
     }
 
     /// Takes the next queued partition whose follower has room in its window. Returns the follower and the partition.
-    pub(super) fn pop_admitted(&mut self) -> Option<(NodeId, PartitionId)> {
+    pub(super) fn pop_unblocked(&mut self) -> Option<(NodeId, PartitionId)> {
         while let Some(follower) = self.unblocked_followers.first().copied() {
             let has_room = self.followers.get(&follower).is_some_and(|state| self.free_bytes(state) > 0);
             if has_room
@@ -180,7 +180,7 @@ impl Windows {
         None
     }
 
-    /// Returns whether [`pop_admitted`](Self::pop_admitted) has work.
+    /// Returns whether [`pop_unblocked`](Self::pop_unblocked) has work.
     pub(super) fn has_unblocked_followers(&self) -> bool {
         !self.unblocked_followers.is_empty()
     }
@@ -272,7 +272,7 @@ impl Windows {
     }
 
     /// Returns whether too many copies of the records for a fetch may still occupy the link.
-    pub(super) fn has_too_many_copies(
+    pub(super) fn has_too_many_stale_transfers(
         &self,
         follower: NodeId,
         partition: PartitionId,
@@ -291,14 +291,14 @@ impl Windows {
         abandoned.iter().filter(is_copy_on_link).count() >= COPIES_MAX
     }
 
-    /// Defers a fetch until the next echo if the link [has too many copies](Self::has_too_many_copies). Returns whether it did.
-    pub(super) fn defer_if_too_many_copies(
+    /// Defers a fetch until the next echo if the link [has too many copies](Self::has_too_many_stale_transfers). Returns whether it did.
+    pub(super) fn defer_if_too_many_stale_transfers(
         &mut self,
         follower: NodeId,
         partition: PartitionId,
         fetch: Fetch,
     ) -> bool {
-        let must_wait = self.has_too_many_copies(follower, partition, &fetch);
+        let must_wait = self.has_too_many_stale_transfers(follower, partition, &fetch);
         let Some(state) = self.followers.get_mut(&follower) else { return false };
         if must_wait {
             state.deferred_fetches.insert(partition, fetch);
@@ -392,11 +392,11 @@ mod tests {
         let mut windows = Windows::new(usize::MAX);
         let follower = NodeId::new(2).unwrap();
         for epoch in [1, 2] {
-            assert!(!windows.defer_if_too_many_copies(follower, partition(0), fetch_in(epoch)));
+            assert!(!windows.defer_if_too_many_stale_transfers(follower, partition(0), fetch_in(epoch)));
             windows.on_chunk_sent(follower, partition(0), fetch_in(epoch), Offset::new(1), 1000);
             windows.on_fetch(Instant::ORIGIN, follower, partition(0), fetch_in(epoch + 1), false);
         }
-        assert!(windows.defer_if_too_many_copies(follower, partition(0), fetch_in(3)));
+        assert!(windows.defer_if_too_many_stale_transfers(follower, partition(0), fetch_in(3)));
         (windows, follower)
     }
 
@@ -405,7 +405,7 @@ mod tests {
         let (mut windows, follower) = after_two_copies();
         let probe = windows.new_probe(NodeEpoch::new(1));
         assert_eq!(windows.on_echo(follower, probe), [(partition(0), fetch_in(3))]);
-        assert!(!windows.defer_if_too_many_copies(follower, partition(0), fetch_in(3)));
+        assert!(!windows.defer_if_too_many_stale_transfers(follower, partition(0), fetch_in(3)));
     }
 
     #[test]
@@ -414,6 +414,6 @@ mod tests {
         let at = Offset::new(1);
         windows.on_chunk_sent(follower, partition(1), fetch_in(1), at, 1000);
         windows.on_fetch(Instant::ORIGIN, follower, partition(1), Fetch { at, ..fetch_in(1) }, false);
-        assert!(!windows.defer_if_too_many_copies(follower, partition(0), fetch_in(3)));
+        assert!(!windows.defer_if_too_many_stale_transfers(follower, partition(0), fetch_in(3)));
     }
 }

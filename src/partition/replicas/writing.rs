@@ -4,7 +4,7 @@
 //! and only one closed batch is in flight at a time. Its [`Marks`] record how far it makes each log durable.
 
 use super::Replicas;
-use super::hosted::{ClosedWrite, Hosted};
+use super::hosted::{ClosedWrite, HostedReplica};
 use super::marks::{Marks, ReplicaMark};
 use super::usage::BATCH_DISK_OVERHEAD_BYTES;
 use crate::base::effort;
@@ -47,7 +47,7 @@ impl Replicas {
 
     /// Returns `(disk_bytes, log_end)`: a high estimate of the disk space of a replica, and the end offset of its log.
     pub(crate) fn disk_bytes_and_log_end(&self, id: PartitionId) -> Option<(u64, Offset)> {
-        let Hosted { replica, chunks: size_index, .. } = self.hosted.get(&id)?;
+        let HostedReplica { replica, chunks: size_index, .. } = self.hosted.get(&id)?;
         // The number of batches is unknown, so their overhead is estimated for each record. It is capped at the size of the
         // records, because most batches are larger than their overhead.
         let overhead_bytes_per_record = BATCH_DISK_OVERHEAD_BYTES / 2;
@@ -65,7 +65,9 @@ impl Replicas {
     /// Returns whether the disk is full, or would have too many bytes to write after adding `additional_bytes`.
     pub(super) fn is_disk_busy(&self, additional_bytes: usize) -> bool {
         let unwritten_bytes = self.open_bytes + self.in_flight_bytes + additional_bytes;
-        unwritten_bytes > self.settings.unwritten_bytes_max || self.is_disk_full || self.usage.is_at_limit()
+        unwritten_bytes > self.settings.unwritten_bytes_max
+            || self.is_disk_full
+            || self.usage.is_at_byte_limit()
     }
 
     /// Closes the open write batch.
@@ -80,7 +82,7 @@ impl Replicas {
         for id in core::mem::take(&mut self.unwritten) {
             let Some(hosted) = self.hosted.get_mut(&id) else { continue };
             effort::spend(MARK_EFFORT);
-            let ClosedWrite { mark, new_high_watermark } = hosted.close_batch();
+            let ClosedWrite { mark, new_high_watermark } = hosted.close_write_batch();
             replica_marks.push(ReplicaMark { partition: id, incarnation: hosted.incarnation, mark });
             if let Some(high_watermark) = new_high_watermark {
                 high_watermark_changes.push(Change { partition: id, what: What::Committed(high_watermark) });
@@ -107,16 +109,16 @@ impl Replicas {
                 self.apply_effects(partition);
             }
         }
-        self.evict_tails();
+        self.evict_cached_batches();
     }
 
     /// Evicts the oldest record batches until the cache is within its limit, or the oldest batch is not durable yet.
     ///
     /// A *tail* is the cached end of one log. `tails` tracks the size and the age of all of them.
-    fn evict_tails(&mut self) {
+    fn evict_cached_batches(&mut self) {
         while self.tails.memory_bytes() > self.settings.tail_bytes {
             let hosted = self.tails.oldest_partition().and_then(|id| self.hosted.get_mut(&id));
-            let Hosted { tail, replica, .. } = hosted.expect("a tail is cleared with its replica");
+            let HostedReplica { tail, replica, .. } = hosted.expect("a tail is cleared with its replica");
             let is_evicted = tail.try_evict_first(&mut self.tails, replica.log().durable);
             if !is_evicted {
                 return;

@@ -40,7 +40,7 @@ impl Client {
     pub async fn policy(&self) -> Result<Policy, AccessError> {
         let reply = self.call(Request::policy).await?;
         if !matches!(reply, Reply::Answer { .. }) {
-            return Err(ClientError::unexpected(&reply).into());
+            return Err(ClientError::unexpected_answer(&reply).into());
         }
         // A node of an earlier release does not know the request, so its answer does not decode as a policy.
         Ok(reply.policy().ok_or(PolicyError::FeatureLevel)?)
@@ -53,7 +53,9 @@ impl Client {
     /// Returns [`ClientError::NotUpgraded`] if the node runs a release before 0.1.4. Otherwise fails like [`Client::query`].
     pub async fn own_grants(&self) -> Result<Option<Vec<Grant>>, ClientError> {
         let (_applied_index, answer) = self.query_access(AccessQuery::OwnGrants).await?;
-        let AccessAnswer::OwnGrants(grants) = answer else { return Err(ClientError::unexpected(&answer)) };
+        let AccessAnswer::OwnGrants(grants) = answer else {
+            return Err(ClientError::unexpected_answer(&answer));
+        };
         Ok(grants)
     }
 
@@ -101,7 +103,7 @@ impl Client {
     ) -> Result<(LogIndex, AccessAnswer), ClientError> {
         let reply = self.call(|| NodeRequest::Access(query.clone()).into()).await?;
         let Reply::Answer { applied: applied_index, .. } = reply else {
-            return Err(ClientError::unexpected(&reply));
+            return Err(ClientError::unexpected_answer(&reply));
         };
         let answer = reply.decode_access_answer().ok_or_else(not_upgraded_error)?;
         Ok((applied_index, answer))
@@ -208,7 +210,7 @@ impl Client {
             reply @ Reply::Answer { .. } => {
                 Err(reply.policy_error().unwrap_or(PolicyError::level_too_low(required_feature_level)).into())
             }
-            other => Err(ClientError::unexpected(&other).into()),
+            other => Err(ClientError::unexpected_answer(&other).into()),
         }
     }
 }

@@ -60,7 +60,7 @@ impl Client {
     pub async fn members_of_any_node(&self) -> Result<Members, ClientError> {
         match self.call(|| Request::Members).await? {
             Reply::Members(members) => Ok(*members),
-            other => Err(ClientError::unexpected(&other)),
+            other => Err(ClientError::unexpected_answer(&other)),
         }
     }
 
@@ -120,7 +120,7 @@ impl Client {
             // The leader has stepped down without learning who the new leader is.
             Reply::HandedOver { leader: None } => operation_client.members().await?.leader,
             Reply::HandedOver { leader } => leader,
-            other => return Err(ClientError::unexpected(&other)),
+            other => return Err(ClientError::unexpected_answer(&other)),
         };
         let Some(leader) = leader else {
             return Err(ClientError::Unknown(
@@ -153,7 +153,7 @@ impl Client {
             // `None` if the leader has accepted the request, although the change may not be complete yet.
             let rejection = match operation_client.call(&make_request).await {
                 Ok(Reply::Done { .. }) => None,
-                Ok(other) => return Err(ClientError::unexpected(&other)),
+                Ok(other) => return Err(ClientError::unexpected_answer(&other)),
                 Err(ClientError::Rejected(rejection)) => Some(rejection),
                 Err(error) => return Err(error),
             };
@@ -180,7 +180,7 @@ impl Client {
     ///
     /// Fails like [`Client::raise_feature_level_to`].
     pub async fn raise_feature_level(&self) -> Result<(), ClientError> {
-        self.fail_if_reached(Stage::Stopping).await?;
+        self.fail_if_shutdown_reached(Stage::Stopping).await?;
         if self.shared.supports_transactions.load(Ordering::Relaxed) {
             return Ok(());
         }
@@ -201,7 +201,7 @@ impl Client {
     /// time, or if the certificate does not permit the change. Otherwise fails like [`Client::propose`].
     pub async fn raise_feature_level_to(&self, level: u16) -> Result<(), ClientError> {
         let guessed_level = FEATURE_LEVEL_FIRST;
-        self.raise_level_from(guessed_level, level).await
+        self.compare_and_set_feature_level(guessed_level, level).await
     }
 
     /// Like [`Client::raise_feature_level`], but ignores the cached level, which is too high if the cluster was
@@ -220,7 +220,11 @@ impl Client {
 
     /// Raises the level with a compare-and-set. `expected_level` is a guess, which a refusal corrects.
     #[expect(clippy::wildcard_enum_match_arm, reason = "every other refusal is equally final")]
-    async fn raise_level_from(&self, mut expected_level: u16, target_level: u16) -> Result<(), ClientError> {
+    async fn compare_and_set_feature_level(
+        &self,
+        mut expected_level: u16,
+        target_level: u16,
+    ) -> Result<(), ClientError> {
         let deadline = Instant::now() + self.request_timeout();
         // The error of an earlier attempt that may have raised the level.
         let mut unknown_outcome_error = None;
@@ -233,7 +237,7 @@ impl Client {
                     Ok(_) => return Ok(()),
                     Err(refusal) => refusal,
                 },
-                Ok(other) => return Err(ClientError::unexpected(&other)),
+                Ok(other) => return Err(ClientError::unexpected_answer(&other)),
                 // A member has not registered its supported level, which does not matter if there is nothing to raise.
                 Err(ClientError::Rejected(Rejection::Unregistered(_)))
                     if self.has_feature_level(target_level).await =>

@@ -101,7 +101,7 @@ impl Client {
         mut chunk_sender: mpsc::Sender<Vec<u8>>,
         on_gap: OnGap,
     ) -> Result<Report, OnlineBackupError> {
-        self.unless_closed(online::copy(self, &mut chunk_sender, on_gap)).await?
+        self.unless_closed(online::write_backup(self, &mut chunk_sender, on_gap)).await?
     }
 }
 
@@ -119,7 +119,7 @@ async fn write_all(output: &mut (impl AsyncWrite + Unpin), mut bytes: &[u8]) -> 
 
 // Calls such as `Client::now(self)` go to the inherent methods, and do not recurse.
 impl ClusterClient for Client {
-    fn name(&self) -> ClusterName {
+    fn cluster_name(&self) -> ClusterName {
         match &self.shared.transport {
             Transport::Quic(connections) => connections.cluster_name.clone(),
             Transport::Simulated { credentials, .. } => credentials.identity().cluster.clone(),
@@ -134,7 +134,7 @@ impl ClusterClient for Client {
         Client::request_timeout(self)
     }
 
-    fn nodes(&self) -> MutexGuard<'_, Nodes> {
+    fn lock_known_nodes(&self) -> MutexGuard<'_, Nodes> {
         self.shared.nodes()
     }
 
@@ -147,14 +147,14 @@ impl ClusterClient for Client {
         Box::pin(tokio::time::sleep(duration))
     }
 
-    fn attempt<'a>(
+    fn request_once<'a>(
         &'a self,
         address: &'a PeerName,
         request: Request,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Reply, Failure>> {
         let deadline = tokio::time::Instant::now() + timeout;
-        Box::pin(Client::attempt(self, address, request, deadline))
+        Box::pin(Client::request_once(self, address, request, deadline))
     }
 
     fn request<'a>(
@@ -172,7 +172,7 @@ impl ClusterClient for Client {
 
 /// Runs each step of the copy of a partition log as a task.
 impl StepRunner for Client {
-    fn step(&self, log_copy: LogCopy, replicas: ReplicaSet) -> BoxFuture<'_, io::Result<StepResult>> {
+    fn start_step(&self, log_copy: LogCopy, replicas: ReplicaSet) -> BoxFuture<'_, io::Result<StepResult>> {
         let client = self.clone();
         // Unlike a `JoinHandle`, a `JoinSet` aborts its task when it is dropped.
         let mut task_set = JoinSet::new();

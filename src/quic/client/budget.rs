@@ -23,9 +23,9 @@ const READ_BYTES_MIN: u32 = 16 * 1024;
 /// Upper bound for the size limit of a read. A single batch may be larger.
 pub(super) const READ_BYTES_MAX: u32 = 1024 * 1024;
 /// Limit of a share, as a multiple of the free bytes of the budget, when it reserves space for a read that is not sent yet.
-const UNSENT_READ_FACTOR: usize = 1;
+const UNSENT_READ_LIMIT_FACTOR: usize = 1;
 /// Limit of a share, as a multiple of the free bytes of the budget, when it needs space for records that have arrived.
-const ARRIVED_RECORDS_FACTOR: usize = 3;
+const ARRIVED_RECORDS_LIMIT_FACTOR: usize = 3;
 
 /// The memory budget of one `PartitionManager`.
 #[derive(Clone, Default)]
@@ -71,7 +71,7 @@ pub struct Reservation {
 
 impl Budget {
     /// Creates a share for a consumer or group member that reads this many partitions.
-    pub(super) fn share(&self, partition_count: u32) -> MemoryShare {
+    pub(super) fn new_share(&self, partition_count: u32) -> MemoryShare {
         let bytes_per_partition = saturating_u32(BUDGET_BYTES) / partition_count.max(1);
         let read_bytes_max = bytes_per_partition.clamp(READ_BYTES_MIN, READ_BYTES_MAX);
         MemoryShare(Arc::new(ShareState {
@@ -112,7 +112,7 @@ impl MemoryShare {
         let mut reservation = self.empty_reservation();
         if bytes > 0 {
             let _queue_guard = self.0.wait_queue.lock().await;
-            while !reservation.try_resize_within(bytes, UNSENT_READ_FACTOR, Overdraft::Allowed) {
+            while !reservation.try_resize_within(bytes, UNSENT_READ_LIMIT_FACTOR, Overdraft::Allowed) {
                 self.0.space_freed.notified().await;
             }
         }
@@ -123,7 +123,8 @@ impl MemoryShare {
     pub(super) fn try_reserve_prefetch(&self, bytes: usize) -> Option<Reservation> {
         let Ok(_queue_guard) = self.0.wait_queue.try_lock() else { return None };
         let mut reservation = self.empty_reservation();
-        let is_reserved = reservation.try_resize_within(bytes, UNSENT_READ_FACTOR, Overdraft::Forbidden);
+        let is_reserved =
+            reservation.try_resize_within(bytes, UNSENT_READ_LIMIT_FACTOR, Overdraft::Forbidden);
         is_reserved.then_some(reservation)
     }
 }
@@ -138,7 +139,7 @@ impl Reservation {
         // If other reads wait, the overdraft is left to the first of them.
         let has_waiters = self.share.wait_queue.try_lock().is_err();
         let overdraft = if has_waiters { Overdraft::Forbidden } else { Overdraft::Allowed };
-        self.try_resize_within(new_bytes, ARRIVED_RECORDS_FACTOR, overdraft)
+        self.try_resize_within(new_bytes, ARRIVED_RECORDS_LIMIT_FACTOR, overdraft)
     }
 
     /// Resizes the reservation. Returns `false`, and changes nothing, if there is no space.
@@ -223,10 +224,10 @@ mod tests {
         let budget = Budget::default();
         let mut held = Vec::new();
         for _ in 0..7 {
-            held.push(fill(&budget.share(1)).await);
+            held.push(fill(&budget.new_share(1)).await);
         }
         assert_eq!(Vec::from_iter(held.iter().map(Vec::len)), [17, 8, 4, 2, 1, 1, 1]);
-        assert!(budget.share(1).try_reserve_prefetch(1).is_none() && !held[0][0].try_resize(2 * MIB));
+        assert!(budget.new_share(1).try_reserve_prefetch(1).is_none() && !held[0][0].try_resize(2 * MIB));
         held.clear();
         assert_eq!(*lock(&budget.used_bytes), 0);
     }
@@ -234,8 +235,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn waiting_read_is_admitted_although_small_ones_keep_arriving() {
         let budget = Budget::default();
-        let share = budget.share(2);
-        let mut paused = budget.share(1).reserve(1).await;
+        let share = budget.new_share(2);
+        let mut paused = budget.new_share(1).reserve(1).await;
         assert!(paused.try_resize(BUDGET_BYTES - MIB));
         let mut trickling = share.reserve(0).await;
         assert!(trickling.try_resize(100));

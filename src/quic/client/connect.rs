@@ -73,11 +73,11 @@ impl Client {
         let shared = Shared {
             local_node: OnceLock::new(),
             supports_transactions: AtomicBool::new(false),
-            has_store: AtomicBool::new(false),
+            has_kv_store: AtomicBool::new(false),
             #[cfg(feature = "config-base")]
-            tasks: Mutex::default(),
+            background_tasks: Mutex::default(),
             transport,
-            reloader,
+            certificate_reloader: reloader,
             clock: TokioClock::start(),
             nodes: Mutex::new(Nodes::new(config.addresses)),
             // The first discovery of the members is due at once.
@@ -136,7 +136,7 @@ impl Client {
     /// Returns a handle that replaces the client's certificate for new connections.
     #[must_use]
     pub fn certificate_reloader(&self) -> &CertificateReloader {
-        &self.shared.reloader
+        &self.shared.certificate_reloader
     }
 
     /// Routes requests for the node at `address` to the in-process `handle` instead of the network.

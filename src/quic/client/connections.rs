@@ -92,7 +92,7 @@ impl Connections {
     }
 
     /// Makes the next request to an address open a new connection.
-    pub(super) fn forget(&self, address: &PeerName) {
+    pub(super) fn forget_connection(&self, address: &PeerName) {
         lock(&self.slots).remove(address);
     }
 
@@ -169,7 +169,7 @@ impl Connections {
             node_connection.failed_dial()
         };
         if let Some(failed_dial) = failed_dial
-            && let Some(refusal) = failed_dial.refusal(generation, requested_at)
+            && let Some(refusal) = failed_dial.into_certificate_refusal(generation, requested_at)
         {
             self.reload_refused_certificate(generation).await?;
             // A new certificate ends the wait for the next dial.
@@ -206,7 +206,7 @@ impl Connections {
                 Err(_) => self.last_failed_dial(address),
             };
             if let Some(failed_dial) = failed_dial
-                && let Some(refusal) = failed_dial.refusal(generation, now)
+                && let Some(refusal) = failed_dial.into_certificate_refusal(generation, now)
                 && now < refusal.redial_at + REFUSAL_GRACE
             {
                 refusal_reasons.insert(address.clone(), refusal.error.reason);
@@ -216,7 +216,8 @@ impl Connections {
         let (address, reason) = refusal_reasons.first_key_value()?;
         let is_refused_by_majority =
             nodes.is_majority(|node_address| refusal_reasons.contains_key(node_address));
-        is_refused_by_majority.then(|| ClientError::refused(&prefix_with_address(address, reason)))
+        is_refused_by_majority
+            .then(|| ClientError::certificate_refused(&prefix_with_address(address, reason)))
     }
 
     /// Returns an open stream to this address without waiting, or `None` if there is none or its slot is locked.

@@ -44,7 +44,13 @@ impl Client {
             let deadline = Instant::now() + DISCOVERY_TIMEOUT;
             let connect_deadline = deadline;
             let reply = shared
-                .attempt(&address, Request::Members, connect_deadline, deadline, StreamKind::Requests)
+                .send_unless_closed(
+                    &address,
+                    Request::Members,
+                    connect_deadline,
+                    deadline,
+                    StreamKind::Requests,
+                )
                 .await;
             let Ok(Reply::Members(members)) = reply else { return };
             shared.nodes().set_members(&members);

@@ -80,7 +80,7 @@ impl Exchanges {
     }
 
     /// Returns the link to a node, and starts its task if there is none.
-    pub(super) fn link(&self, direction: Direction, address: &PeerName) -> Arc<Link> {
+    pub(super) fn link_to(&self, direction: Direction, address: &PeerName) -> Arc<Link> {
         let mut links = lock(&self.links);
         let start_link = || {
             let channel = Channel::new(direction, self.client.random_stream("exchanges"));
@@ -96,7 +96,7 @@ impl Exchanges {
 
     /// Returns the time at which a node has last sent records, or a part of them, for any partition.
     pub(super) fn last_progress_at(&self, address: &PeerName) -> Option<Instant> {
-        let last_reply_at = lock(&self.link(Direction::Read, address).state).last_records_at;
+        let last_reply_at = lock(&self.link_to(Direction::Read, address).state).last_records_at;
         let last_chunk_at = self.client.last_progress_at(address, StreamKind::Exchanges(Direction::Read));
         [last_reply_at, last_chunk_at].into_iter().flatten().max()
     }
@@ -113,7 +113,7 @@ impl Exchanges {
     ) -> PendingOutcome {
         let direction =
             if addressed_question.question.is_from_producer() { Direction::Write } else { Direction::Read };
-        let link = self.link(direction, address);
+        let link = self.link_to(direction, address);
         let (outcome_sender, outcome_receiver) = oneshot::channel();
         let delivery = if is_standalone {
             let Addressed { partition, epoch, mut question } = addressed_question;
@@ -126,7 +126,7 @@ impl Exchanges {
             let address = address.clone();
             let link = Arc::clone(&link);
             let task = self.runtime.spawn(async move {
-                let result = client.attempt(&address, request, Instant::now() + REPLY_TIMEOUT).await;
+                let result = client.request_once(&address, request, Instant::now() + REPLY_TIMEOUT).await;
                 // Only the reply to an exchange names its cluster.
                 let cluster_id = None;
                 lock(&link.state).deliver(outcome_sender, (cluster_id, result));
@@ -168,7 +168,7 @@ impl LinkState {
 impl Link {
     /// Returns the size of the channel's flow-control window.
     pub(super) fn window_bytes(&self) -> usize {
-        lock(&self.state).channel.limit_bytes()
+        lock(&self.state).channel.window_bytes()
     }
 
     /// Returns whether the window has capacity for reading ahead.
@@ -202,7 +202,7 @@ impl Link {
             yield_now().await;
             // Until there is a connection, requests stay in the channel's queue, from which they can still be withdrawn.
             let may_dial = pending_dial.is_none() && !has_just_connected;
-            if may_dial && lock(&self.state).channel.has_queued() {
+            if may_dial && lock(&self.state).channel.has_queued_questions() {
                 // This is `None` if the node is connected already.
                 pending_dial = client.dial_if_needed(&address, StreamKind::Exchanges(direction));
             }
@@ -216,7 +216,7 @@ impl Link {
                 let address = address.clone();
                 let mut exchange = Box::pin(async move {
                     let exchange_result =
-                        task_client.attempt(&address, request, Instant::now() + REPLY_TIMEOUT).await;
+                        task_client.request_once(&address, request, Instant::now() + REPLY_TIMEOUT).await;
                     (exchange_number, exchange_result)
                 });
                 // Polling once here queues the requests on their stream in order. Spawned tasks might start in another order.

@@ -12,7 +12,7 @@ use crate::node::protocol::request::NodeRequest;
 use crate::node::{Caller, Lineage, Rejection, Reply};
 use crate::quic::connection::dial::{DialError, dial};
 use crate::quic::connection::endpoint::Endpoint;
-use crate::quic::connection::identify;
+use crate::quic::connection::peer_identity;
 use crate::quic::connection::timeouts::DIAL_TIMEOUT;
 
 /// Time for which only the advertised address of the local node is dialed.
@@ -59,7 +59,7 @@ impl Expectations {
         let dial_listening = async {
             sleep(ADVERTISED_HEAD_START).await;
             let connection = dial(endpoint, &local_address.listening, cluster_name).await.ok()?;
-            let identity = identify(&connection, cluster_name).ok()?;
+            let identity = peer_identity(&connection, cluster_name).ok()?;
             let is_expected_node = identity.caller == Caller::Node(local_address.node);
             is_expected_node.then_some(connection)
         };
@@ -75,11 +75,11 @@ impl Expectations {
     /// Checks that the node of a new connection answers requests, and has the expected lineage.
     ///
     /// A node that reports no lineage passes.
-    pub(super) async fn check_node(&self, stream: &RequestStream) -> Result<(), DialError> {
+    pub(super) async fn check_lineage(&self, stream: &RequestStream) -> Result<(), DialError> {
         let result = timeout(DIAL_TIMEOUT, stream.request(NodeRequest::Lineage.into())).await;
         let reply = match result {
             Ok(Ok(reply)) => reply,
-            Ok(Err(Failure::Refused(reason))) => return Err(DialError { reason, is_refused: true }),
+            Ok(Err(Failure::Refused(reason))) => return Err(DialError { reason, is_rejected: true }),
             Ok(Err(Failure::NotSent(reason) | Failure::Lost(reason))) => return Err(DialError::from(reason)),
             Ok(Err(Failure::TooLarge(_))) | Err(_) => {
                 return Err(DialError::from("it does not answer".to_owned()));
@@ -99,6 +99,6 @@ impl Expectations {
             "it belongs to another cluster of the same name and CA: its lineage is {node_lineage}, and this client was started \
              with {expected_lineage}; check the address, or get the files of that cluster and restart the client"
         );
-        Err(DialError { reason, is_refused: true })
+        Err(DialError { reason, is_rejected: true })
     }
 }

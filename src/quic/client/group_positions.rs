@@ -46,7 +46,7 @@ impl GroupPositions {
         // First list all groups in the client's namespace, with a `Grant` that only serves as a pattern for their names. If that
         // is denied, list the groups of each grant that the client has.
         let namespace_grant = Grant::new(Access::Read, Resource::Group, prefix.clone());
-        let permission_error = match GroupPositions::list_within(client, &namespace_grant).await {
+        let permission_error = match GroupPositions::list_matching(client, &namespace_grant).await {
             Err(error) if error.denial() == Some(DenialKind::Permission) => error,
             result => return result,
         };
@@ -61,14 +61,14 @@ impl GroupPositions {
         let mut groups = BTreeSet::new();
         for grant in &grants {
             if grant.resource == Resource::Group && grant.prefix.starts_with(&prefix) {
-                groups.extend(GroupPositions::list_within(client, grant).await?);
+                groups.extend(GroupPositions::list_matching(client, grant).await?);
             }
         }
         Ok(groups.into_iter().collect())
     }
 
     /// Returns the name and the topic of each group that a grant matches.
-    async fn list_within(client: &Client, grant: &Grant) -> Result<Vec<(String, String)>, ClientError> {
+    async fn list_matching(client: &Client, grant: &Grant) -> Result<Vec<(String, String)>, ClientError> {
         let prefix = group_name_prefix(client);
         let mut groups = Vec::new();
         // A group has several kinds of keys. Those of this kind store its positions.

@@ -141,7 +141,7 @@ struct MemberView {
 #[derive(Default)]
 struct PartitionFindings {
     /// Number of under-replicated partitions.
-    under_replicated: usize,
+    under_replicated_count: usize,
     /// The partitions that span too few racks.
     crowded: Vec<CrowdedPartition>,
 }
@@ -227,7 +227,7 @@ impl Client {
         }
         for member in &mut members {
             member.stop_obstacle =
-                stop_obstacle(member.node, &ready_members, &member_list, metadata.as_ref());
+                find_stop_obstacle(member.node, &ready_members, &member_list, metadata.as_ref());
         }
         // A leader lists a committed membership change only after applying it, so `member_list` may be stale. The read of the
         // metadata has waited for all committed entries, so a second list would show the change.
@@ -249,11 +249,11 @@ impl Client {
         let tolerated_failures = match &metadata {
             // If any one member may be stopped, the cluster tolerates at least one failure.
             Some(metadata) if may_stop_each_member => {
-                spare_node_count(&ready_members, &member_list, metadata).max(1)
+                tolerated_failure_count(&ready_members, &member_list, metadata).max(1)
             }
             Some(_) | None => 0,
         };
-        let PartitionFindings { under_replicated, crowded } =
+        let PartitionFindings { under_replicated_count: under_replicated, crowded } =
             metadata.as_ref().map(examine_partitions).unwrap_or_default();
         let leaderless = metadata.as_ref().map_or(0, Metadata::leaderless_count);
         Ok(ClusterHealth {
@@ -305,7 +305,7 @@ impl Client {
             machine: None,
             health: None,
         };
-        let failure_reason = match timeout(MEMBER_TIMEOUT, self.request_health(&mut report)).await {
+        let failure_reason = match timeout(MEMBER_TIMEOUT, self.fill_in_report(&mut report)).await {
             Ok(Ok(view)) => return (report, view),
             Ok(Err(ClientError::Unavailable(reason) | ClientError::Unknown(reason))) => reason,
             Ok(Err(error)) => error.to_string(),
@@ -316,7 +316,7 @@ impl Client {
     }
 
     /// Asks a member for its status and health, and fills in `report`. Returns what the member knows about the cluster.
-    async fn request_health(&self, report: &mut MemberHealth) -> Result<MemberView, ClientError> {
+    async fn fill_in_report(&self, report: &mut MemberHealth) -> Result<MemberView, ClientError> {
         let Some(address) = report.address.clone() else {
             return Err(ClientError::Unavailable("its address is unknown".to_owned()));
         };
@@ -397,7 +397,11 @@ fn fill_in_lags(members: &mut [MemberHealth], member_list: &Members) {
 /// Returns how many nodes may fail while the voters keep a quorum, and each partition its minimum ISR size.
 ///
 /// Any ready node could become the leader, so the voters and each ISR are counted from their worst connected node.
-fn spare_node_count(ready_members: &ReadyMembers, member_list: &Members, metadata: &Metadata) -> usize {
+fn tolerated_failure_count(
+    ready_members: &ReadyMembers,
+    member_list: &Members,
+    metadata: &Metadata,
+) -> usize {
     let count_tolerated = |nodes: &[NodeId], needed: usize| {
         let reachable_min = reachable_counts(nodes, ready_members).min().unwrap_or(0);
         reachable_min.saturating_sub(needed)
@@ -419,7 +423,7 @@ fn examine_partitions(metadata: &Metadata) -> PartitionFindings {
     let mut crowded = Vec::new();
     for (_, topic) in metadata.topics() {
         for (partition_number, partition_state) in (0..).zip(&topic.partitions) {
-            if racks.is_under_replicated(partition_state, topic.spec.replicas) {
+            if racks.lacks_redundancy(partition_state, topic.spec.replicas) {
                 under_replicated_count += 1;
             }
             if let Some(CrowdedRack { rack, replicas }) =
@@ -435,7 +439,7 @@ fn examine_partitions(metadata: &Metadata) -> PartitionFindings {
             }
         }
     }
-    PartitionFindings { under_replicated: under_replicated_count, crowded }
+    PartitionFindings { under_replicated_count, crowded }
 }
 
 /// Returns, for each ready node in `nodes`, how many ready nodes in `nodes` have a two-way connection with it, including itself.
@@ -453,7 +457,7 @@ fn reachable_counts<'a>(
 }
 
 /// Returns why a node must not be stopped now, or `None` if the cluster can spare it.
-fn stop_obstacle(
+fn find_stop_obstacle(
     node: NodeId,
     ready_members: &ReadyMembers,
     member_list: &Members,
@@ -537,7 +541,7 @@ mod tests {
         let (suspended, removed) = Default::default();
         let member_list = Members { leader: Some(a), is_joint: false, members, suspended, removed };
         let obstacle =
-            |ready: &ReadyMembers| stop_obstacle(c, ready, &member_list, Some(&Metadata::default()));
+            |ready: &ReadyMembers| find_stop_obstacle(c, ready, &member_list, Some(&Metadata::default()));
         let mut ready = ReadyMembers::from([(a, [b].into()), (b, [a].into())]);
         assert_eq!(obstacle(&ready), None);
         ready.remove(&b);
@@ -548,8 +552,12 @@ mod tests {
     fn no_node_may_stop_during_joint_consensus() {
         let (leader, members, suspended, removed) = Default::default();
         let joint = Members { leader, is_joint: true, members, suspended, removed };
-        let obstacle =
-            stop_obstacle(NodeId::new(1).unwrap(), &ReadyMembers::new(), &joint, Some(&Metadata::default()));
+        let obstacle = find_stop_obstacle(
+            NodeId::new(1).unwrap(),
+            &ReadyMembers::new(),
+            &joint,
+            Some(&Metadata::default()),
+        );
         assert_eq!(obstacle, Some(StopObstacle::MembershipChanges));
     }
 }

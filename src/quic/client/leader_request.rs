@@ -56,7 +56,7 @@ impl TargetPartition {
     }
 
     /// Returns the error for a write with `acks=all`, if the metadata shows too few in-sync replicas.
-    fn isr_shortage(&self) -> Option<PartitionRequestError> {
+    fn isr_shortage_error(&self) -> Option<PartitionRequestError> {
         self.manager.with_metadata(|metadata| {
             let (_, topic) = metadata.topic_named(&self.topic)?;
             let partition = topic.partitions.get(to_usize(self.number))?;
@@ -70,7 +70,7 @@ impl TargetPartition {
     }
 
     fn metadata_view(&self) -> PartitionView {
-        PartitionView { route: self.route().ok(), is_below_min_isr: self.isr_shortage().is_some() }
+        PartitionView { route: self.route().ok(), is_below_min_isr: self.isr_shortage_error().is_some() }
     }
 }
 
@@ -97,7 +97,7 @@ impl ExpectedLog {
     pub(super) const ANY: ExpectedLog = ExpectedLog { partition: None, epoch: None };
 
     /// Returns the log of the partition with this ID, under any leader. Without an ID, any log will do.
-    pub(super) fn partition(partition: Option<PartitionId>) -> ExpectedLog {
+    pub(super) fn of_partition(partition: Option<PartitionId>) -> ExpectedLog {
         ExpectedLog { partition, epoch: None }
     }
 }
@@ -119,14 +119,14 @@ pub(super) struct LeaderRequest {
     payload: Option<Payload>,
     expected_log: ExpectedLog,
     /// Tracks the deadline and the failures, and decides whether to retry.
-    call: PartitionCall,
+    retry_tracker: PartitionCall,
     /// The route of the last attempt; `None` until one is sent.
-    route: Option<Route>,
+    last_route: Option<Route>,
     state: State,
-    /// Time at which the attempt next checks that its node still leads. Cancelling `advance` does not postpone it.
+    /// Time at which the attempt next checks that its node still leads. Cancelling `wait_for_event` does not postpone it.
     next_leader_check_at: Instant,
     /// Length of the last backoff; zero until an attempt has failed.
-    backoff: Duration,
+    last_backoff: Duration,
     /// Whether the leader has refused the batch, and no probe has succeeded since.
     is_batch_refused: bool,
     /// Start time of the request. An unknown topic or partition is reported only from metadata that was fetched after this time.
@@ -136,7 +136,7 @@ pub(super) struct LeaderRequest {
 
 enum State {
     /// Waits for the answer to an attempt.
-    Waiting(PendingOutcome),
+    Attempting(PendingOutcome),
     /// Waits for the answer to a probe.
     Probing(PendingOutcome),
     /// Waits until the time `until`, or until the metadata differs from `metadata_view`.
@@ -155,7 +155,7 @@ pub(super) struct NewBatch {
     /// How long the batch can still be retried after an attempt with an unknown outcome.
     pub(super) retry_window: Duration,
     /// Whether the partition has refused the producer's previous batch, so that this one may start with a probe.
-    pub(super) is_batch_refused: bool,
+    pub(super) was_previous_batch_refused: bool,
 }
 
 impl LeaderRequest {
@@ -182,7 +182,7 @@ impl LeaderRequest {
         let mut request = LeaderRequest::new(ExpectedLog::ANY, question, deadline, batch.retry_window);
         request.payload = Some(batch.payload);
         // A batch that follows one in flight is never delayed by a probe.
-        request.is_batch_refused = batch.is_batch_refused && batch.predecessor.is_none();
+        request.is_batch_refused = batch.was_previous_batch_refused && batch.predecessor.is_none();
         request.attempt_after(target, batch.predecessor);
         request
     }
@@ -194,18 +194,18 @@ impl LeaderRequest {
         retry_window: Duration,
     ) -> LeaderRequest {
         let standalone_request = question.plain();
-        let call = PartitionCall::new(&standalone_request, deadline, retry_window);
+        let retry_tracker = PartitionCall::new(&standalone_request, deadline, retry_window);
         let now = Instant::now();
         LeaderRequest {
             question,
             payload: None,
             expected_log,
-            call,
-            route: None,
+            retry_tracker,
+            last_route: None,
             // A placeholder, which the first attempt replaces.
             state: State::BackingOff { until: now, metadata_view: PartitionView::default() },
             next_leader_check_at: now,
-            backoff: Duration::ZERO,
+            last_backoff: Duration::ZERO,
             is_batch_refused: false,
             refresh_needed_since: Some(now),
         }
@@ -216,17 +216,17 @@ impl LeaderRequest {
     }
 
     /// Returns whether an attempt has failed.
-    pub(super) fn has_failed(&self) -> bool {
+    pub(super) fn has_failed_attempt(&self) -> bool {
         self.has_backed_off() || self.is_batch_refused || matches!(self.result(), Some(Err(_)))
     }
 
     fn has_backed_off(&self) -> bool {
-        !self.backoff.is_zero()
+        !self.last_backoff.is_zero()
     }
 
     /// Returns whether a node may have carried out an earlier attempt.
     fn may_have_taken_effect(&self) -> bool {
-        self.call.failure_without_effect().is_none()
+        self.retry_tracker.last_failure_if_no_effect().is_none()
     }
 
     fn is_deletion(&self) -> bool {
@@ -250,7 +250,7 @@ impl LeaderRequest {
             return self.on_not_sent(target, ClientError::Closed.into());
         }
         // This fails if too little time remains for another attempt.
-        if let Err(unanswered) = self.call.begin(target.manager.client().now()) {
+        if let Err(unanswered) = self.retry_tracker.begin(target.manager.client().now()) {
             return self.fail(unanswered);
         }
         // An *exchange* bundles the requests for one node. In an older cluster, each request is sent by itself.
@@ -259,7 +259,7 @@ impl LeaderRequest {
             Ok(route) => route,
             Err(error) => return self.on_no_route(target, error),
         };
-        if self.required_partition().is_some_and(|partition| partition != route.partition) {
+        if self.required_partition_id().is_some_and(|partition| partition != route.partition) {
             return self.on_not_sent(target, PartitionError::TopicReplaced(target.topic.clone()));
         }
         if self.expected_log.epoch.is_some_and(|epoch| epoch != route.epoch) {
@@ -282,8 +282,8 @@ impl LeaderRequest {
         if let PartitionError::TopicUnknown(_) | PartitionError::PartitionUnknown { .. } = error
             && let Some(since) = self.refresh_needed_since.take()
         {
-            // The refresh counts as a backoff, so `has_failed` reports it.
-            self.backoff = self.backoff.max(BACKOFF.min);
+            // The refresh counts as a backoff, so `has_failed_attempt` reports it.
+            self.last_backoff = self.last_backoff.max(BACKOFF.min);
             self.state = State::Refreshing { since };
             return;
         }
@@ -292,18 +292,18 @@ impl LeaderRequest {
 
     /// Ends the request if `error` is final, and otherwise backs off, after an attempt could not be sent.
     fn on_not_sent(&mut self, target: &TargetPartition, error: PartitionError) {
-        match self.call.not_sent(error) {
+        match self.retry_tracker.not_sent(error) {
             Some(unanswered) => self.fail(unanswered),
             None => self.back_off(target),
         }
     }
 
     /// Returns the ID that the target must have: the one that the caller expects, or the one whose log an attempt may have changed.
-    fn required_partition(&self) -> Option<PartitionId> {
+    fn required_partition_id(&self) -> Option<PartitionId> {
         if self.expected_log.partition.is_some() {
             return self.expected_log.partition;
         }
-        let last_route = self.route.as_ref()?;
+        let last_route = self.last_route.as_ref()?;
         let may_have_written = self.payload.is_some() && self.may_have_taken_effect();
         if self.is_deletion() || may_have_written { Some(last_route.partition) } else { None }
     }
@@ -319,14 +319,14 @@ impl LeaderRequest {
         let acks = self.question.as_produce().map(|produce| produce.acks);
         // A batch that may have been written is sent even if the ISR is too small, because the leader can confirm that it is committed.
         if acks == Some(Acks::All)
-            && let Some(shortage) = target.isr_shortage()
+            && let Some(shortage) = target.isr_shortage_error()
             && !self.may_have_taken_effect()
         {
-            self.call.record_not_attempted(&shortage);
+            self.retry_tracker.record_predicted_rejection(&shortage);
             return self.back_off(target);
         }
         // A refusal says nothing about another leader.
-        if self.route.as_ref().is_some_and(|last_route| *last_route != route) {
+        if self.last_route.as_ref().is_some_and(|last_route| *last_route != route) {
             self.is_batch_refused = false;
         }
         let batch_bytes = self.payload.as_ref().map_or(0, Payload::bytes);
@@ -343,10 +343,10 @@ impl LeaderRequest {
             State::Probing(send_question(probe, payload))
         } else {
             let question = self.question.clone().with_preceding_batch(predecessor);
-            State::Waiting(send_question(question, self.payload.clone()))
+            State::Attempting(send_question(question, self.payload.clone()))
         };
         self.next_leader_check_at = Instant::now() + LEADER_CHECK_INTERVAL;
-        self.route = Some(route);
+        self.last_route = Some(route);
     }
 
     /// Ends the request without an answer.
@@ -358,18 +358,19 @@ impl LeaderRequest {
     fn back_off(&mut self, target: &TargetPartition) {
         let metadata_view = target.metadata_view();
         // The metadata may have named another leader while the attempt was on its way.
-        let has_new_leader =
-            metadata_view.route.is_some() && self.route.is_some() && metadata_view.route != self.route;
-        self.backoff = if has_new_leader && !metadata_view.is_below_min_isr {
+        let has_new_leader = metadata_view.route.is_some()
+            && self.last_route.is_some()
+            && metadata_view.route != self.last_route;
+        self.last_backoff = if has_new_leader && !metadata_view.is_below_min_isr {
             BACKOFF.min
         } else {
-            BACKOFF.after(self.backoff)
+            BACKOFF.delay_after(self.last_backoff)
         };
-        self.state = State::BackingOff { until: Instant::now() + self.backoff, metadata_view };
+        self.state = State::BackingOff { until: Instant::now() + self.last_backoff, metadata_view };
     }
 
     /// Handles the outcome of an attempt or of a probe.
-    fn on_outcome(&mut self, target: &TargetPartition, outcome: AttemptOutcome) {
+    fn on_attempt_outcome(&mut self, target: &TargetPartition, outcome: AttemptOutcome) {
         let (cluster_id, mut reply) = outcome;
         if matches!(self.state, State::Probing(_)) {
             reply = match reply {
@@ -386,15 +387,17 @@ impl LeaderRequest {
         }
         // The node has refused the client's certificate. If most nodes do, a retry is pointless.
         if matches!(reply, Err(Failure::Refused(_)))
-            && let Some(denial) = target.manager.client().certificate_denial()
+            && let Some(denial) = target.manager.client().certificate_refusal()
         {
-            self.state =
-                State::Ended { cluster_id, result: Err(self.call.error_after_client_failure(denial)) };
+            self.state = State::Ended {
+                cluster_id,
+                result: Err(self.retry_tracker.error_after_client_failure(denial)),
+            };
             return;
         }
         let has_reply = reply.is_ok();
-        let final_result = match &self.route {
-            Some(route) => self.call.answered(&route.address, reply),
+        let final_result = match &self.last_route {
+            Some(route) => self.retry_tracker.answered(&route.address, reply),
             None => None,
         };
         match final_result {
@@ -418,9 +421,9 @@ impl LeaderRequest {
         target: &TargetPartition,
         wait_timeout: Duration,
     ) -> Result<(), Unanswered> {
-        self.call.extend(target.manager.client().now() + wait_timeout);
+        self.retry_tracker.extend(target.manager.client().now() + wait_timeout);
         while self.result().is_none() {
-            self.advance(target, Some(wait_timeout)).await?;
+            self.wait_for_event(target, Some(wait_timeout)).await?;
         }
         Ok(())
     }
@@ -428,26 +431,26 @@ impl LeaderRequest {
     /// Waits for the next event of the request, such as an answer or the end of a backoff. This is cancel safe.
     ///
     /// `wait_timeout` is `None` for a batch, and this then never fails. Otherwise it is as for [`wait`](Self::wait).
-    pub(super) async fn advance(
+    pub(super) async fn wait_for_event(
         &mut self,
         target: &TargetPartition,
         wait_timeout: Option<Duration>,
     ) -> Result<(), Unanswered> {
         let client = target.manager.client();
-        let deadline = client.to_tokio_instant(self.call.deadline());
+        let deadline = client.to_tokio_instant(self.retry_tracker.deadline());
         let pending_outcome = match &mut self.state {
             State::Ended { .. } => return Ok(()),
-            State::Waiting(pending_outcome) | State::Probing(pending_outcome) => pending_outcome,
+            State::Attempting(pending_outcome) | State::Probing(pending_outcome) => pending_outcome,
             State::Refreshing { since } => {
                 let refresh = Box::pin(target.manager.refresh_with_retries(*since));
                 match timeout_at(deadline, refresh).await {
                     Ok(Ok(())) => self.attempt(target),
                     Ok(Err(error)) => {
-                        let unanswered = self.call.error_after_client_failure(error);
+                        let unanswered = self.retry_tracker.error_after_client_failure(error);
                         self.fail(unanswered);
                     }
                     Err(_elapsed) => {
-                        let unanswered = self.call.timeout_error(NO_METADATA_REASON.to_owned());
+                        let unanswered = self.retry_tracker.timeout_error(NO_METADATA_REASON.to_owned());
                         self.fail(unanswered);
                     }
                 }
@@ -459,7 +462,7 @@ impl LeaderRequest {
                     () = sleep_until(deadline.min(*until)) => {}
                     () = target.manager.wait_until(|| target.metadata_view() != *metadata_view) => {
                         // `back_off` doubles this, so the next backoff is the minimum.
-                        self.backoff = BACKOFF.min / 2;
+                        self.last_backoff = BACKOFF.min / 2;
                     }
                     () = client.wait_for_stage(Stage::Stopping) => {}
                 }
@@ -473,7 +476,7 @@ impl LeaderRequest {
             Ok(Err(_closed)) => withdraw_attempt(pending_outcome, CLOSED_REASON),
             Err(_elapsed) => return self.check_unanswered_attempt(target, wait_timeout),
         };
-        self.on_outcome(target, outcome);
+        self.on_attempt_outcome(target, outcome);
         Ok(())
     }
 
@@ -489,24 +492,24 @@ impl LeaderRequest {
         // gets no extension, because it waits for the replicas instead.
         if !self.is_deletion()
             && let Some(wait_timeout) = wait_timeout
-            && let Some(route) = &self.route
+            && let Some(route) = &self.last_route
             && let Some(last_progress_at) = target.manager.exchanges().last_progress_at(&route.address)
         {
-            self.call.extend(client.now() + wait_timeout - last_progress_at.elapsed());
+            self.retry_tracker.extend(client.now() + wait_timeout - last_progress_at.elapsed());
         }
-        let has_same_leader = target.route().ok() == self.route;
-        if has_same_leader && client.now() < self.call.deadline() {
+        let has_same_leader = target.route().ok() == self.last_route;
+        if has_same_leader && client.now() < self.retry_tracker.deadline() {
             return Ok(());
         }
         let reason = if has_same_leader { "no answer in time" } else { LEADER_CHANGED_REASON };
         // After a timeout, only a batch is withdrawn. Any other request stays in progress for a later call.
         let is_batch = wait_timeout.is_none();
         if !is_batch
-            && self.call.deadline() <= client.now()
-            && let Some(route) = &self.route
+            && self.retry_tracker.deadline() <= client.now()
+            && let Some(route) = &self.last_route
         {
             let reason = if self.is_deletion()
-                && let Some(shortage) = target.isr_shortage()
+                && let Some(shortage) = target.isr_shortage_error()
             {
                 shortage.to_string()
             } else {
@@ -514,9 +517,9 @@ impl LeaderRequest {
             };
             return Err(Unanswered::TooLate(format!("{}: {reason}", route.address)));
         }
-        if let State::Waiting(pending_outcome) | State::Probing(pending_outcome) = &mut self.state {
+        if let State::Attempting(pending_outcome) | State::Probing(pending_outcome) = &mut self.state {
             let outcome = withdraw_attempt(pending_outcome, reason);
-            self.on_outcome(target, outcome);
+            self.on_attempt_outcome(target, outcome);
         }
         Ok(())
     }
@@ -525,13 +528,13 @@ impl LeaderRequest {
     ///
     /// Returns whether the batch is now on its way, or written.
     pub(super) fn resend_if_failed(&mut self, target: &TargetPartition, predecessor: Option<Stamp>) -> bool {
-        if let State::Waiting(pending_outcome) = &mut self.state {
-            let has_leader_changed = target.route().ok() != self.route;
+        if let State::Attempting(pending_outcome) = &mut self.state {
+            let has_leader_changed = target.route().ok() != self.last_route;
             if let Some(outcome) = pending_outcome.take_outcome() {
-                self.on_outcome(target, outcome);
+                self.on_attempt_outcome(target, outcome);
             } else if has_leader_changed {
                 let outcome = withdraw_attempt(pending_outcome, LEADER_CHANGED_REASON);
-                self.on_outcome(target, outcome);
+                self.on_attempt_outcome(target, outcome);
             }
         }
         if matches!(self.state, State::BackingOff { .. }) {
@@ -539,7 +542,7 @@ impl LeaderRequest {
             self.is_batch_refused = false;
             self.attempt_after(target, predecessor);
         }
-        matches!(self.state, State::Waiting(_) | State::Ended { result: Ok(_), .. })
+        matches!(self.state, State::Attempting(_) | State::Ended { result: Ok(_), .. })
     }
 
     /// Drops all but the last `kept_count` records of the batch, and returns why no leader has written it.
@@ -550,15 +553,15 @@ impl LeaderRequest {
         target: &TargetPartition,
         kept_count: usize,
     ) -> Option<String> {
-        if let State::Waiting(pending_outcome) = &mut self.state
+        if let State::Attempting(pending_outcome) = &mut self.state
             && let Some(outcome) = pending_outcome.take_outcome()
         {
-            self.on_outcome(target, outcome);
+            self.on_attempt_outcome(target, outcome);
         }
         // This is `None` if an earlier attempt may have taken effect.
-        let last_failure = self.call.failure_without_effect()?;
+        let last_failure = self.retry_tracker.last_failure_if_no_effect()?;
         match &self.state {
-            State::Waiting(pending_outcome) => {
+            State::Attempting(pending_outcome) => {
                 // The attempt has its own copy of the batch, which can be trimmed only until it is sent.
                 let was_trimmed = pending_outcome.keep_last_records(kept_count);
                 if !was_trimmed {
@@ -580,13 +583,17 @@ impl LeaderRequest {
     /// Returns a copy of the outcome, once the request has ended.
     pub(super) fn outcome(&self) -> Option<RequestOutcome> {
         let State::Ended { cluster_id, result } = &self.state else { return None };
-        Some(RequestOutcome { route: self.route.clone(), cluster_id: *cluster_id, result: result.clone() })
+        Some(RequestOutcome {
+            route: self.last_route.clone(),
+            cluster_id: *cluster_id,
+            result: result.clone(),
+        })
     }
 
     /// Takes the result of a request that has ended.
     pub(super) fn into_outcome(self) -> RequestOutcome {
         let State::Ended { cluster_id, result } = self.state else { unreachable!("the request has ended") };
-        RequestOutcome { route: self.route, cluster_id, result }
+        RequestOutcome { route: self.last_route, cluster_id, result }
     }
 }
 

@@ -113,7 +113,7 @@ impl Client {
         let deadline = self.now() + self.request_timeout();
         let mut session = self.open_session(lifetime).await?;
         // If the reply took almost the whole lifetime, the session already counts as lost. Open another one.
-        while !session.is_valid() && self.now() < deadline {
+        while !session.is_certainly_open() && self.now() < deadline {
             session = self.open_session(lifetime).await?;
         }
         let renewal_stopped = Signal::new(false);
@@ -211,7 +211,7 @@ impl Lease {
     }
 
     /// Returns a clone of the lease that is also lost when the key of a guard is deleted.
-    pub(super) fn with_key_deleted(&self, key_deleted: Signal<bool>) -> Lease {
+    pub(super) fn with_key_deleted_signal(&self, key_deleted: Signal<bool>) -> Lease {
         Lease { key_deleted: Some(key_deleted), ..self.clone() }
     }
 
@@ -262,7 +262,7 @@ impl Lease {
             tokio::select! {
                 biased;
                 () = sleep(remaining) => {}
-                () = self.renewal_stopped.raised() => return,
+                () = self.renewal_stopped.wait_until_raised() => return,
                 () = wait_for_key_deletion(self.key_deleted.as_ref()) => return,
             }
         }
@@ -272,7 +272,7 @@ impl Lease {
 /// Waits until the key of a lock guard is deleted. Never completes if the guard was released, or if there is no guard.
 async fn wait_for_key_deletion(key_deleted: Option<&Signal<bool>>) {
     match key_deleted {
-        Some(key_deleted) => key_deleted.raised().await,
+        Some(key_deleted) => key_deleted.wait_until_raised().await,
         None => pending().await,
     }
 }

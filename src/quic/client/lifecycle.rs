@@ -81,7 +81,7 @@ impl Lifecycle {
     /// Counts a new write as pending until the guard is dropped. Returns `None` if the shutdown has begun.
     pub(super) fn admit_write(&self) -> Option<PendingGuard> {
         // Count first and check second, so that a concurrent shutdown cannot miss an admitted write.
-        let write_guard = self.pending_writes.begin();
+        let write_guard = self.pending_writes.register();
         if self.has_reached(Stage::Draining) { None } else { Some(write_guard) }
     }
 
@@ -123,7 +123,7 @@ pub(super) struct PendingGuard {
 }
 
 impl PendingCounter {
-    pub(super) fn begin(&self) -> PendingGuard {
+    pub(super) fn register(&self) -> PendingGuard {
         self.state.count.fetch_add(1, SeqCst);
         PendingGuard { state: Arc::clone(&self.state) }
     }

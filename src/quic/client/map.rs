@@ -6,13 +6,13 @@
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
-use super::decode_store_answer;
+use super::decode_kv_command_answer;
 use crate::application::kv::{
     self, Answer, Command, Entry, Operation, Outcome, Page, Query, Range, Refusal, Scan, Transacted,
     Transaction,
 };
 use crate::base::id::LogIndex;
-use crate::client::decode;
+use crate::client::decode_kv_answer;
 use crate::quic::{Client, ClientError, ClientSession, Committed};
 use crate::raft::Position;
 
@@ -32,14 +32,14 @@ impl Client {
         // The query for a key is just the key's bytes. If the store would decode those as another kind of query, the key is read
         // with a command in the Raft log instead.
         let answer = if kv::looks_like_a_query(&key) {
-            self.require_store().await?;
+            self.require_kv_store().await?;
             self.propose(Command::Get { key }.encode()).await?.answer
         } else {
             self.query(key).await?.answer
         };
-        match decode_store_answer(&answer)? {
+        match decode_kv_command_answer(&answer)? {
             Answer::Value(value) => Ok(value),
-            other => Err(ClientError::unexpected(&other)),
+            other => Err(ClientError::unexpected_answer(&other)),
         }
     }
 
@@ -49,12 +49,12 @@ impl Client {
     ///
     /// Returns [`ClientError::NoMap`] if the cluster has no key-value store. Otherwise fails like [`Client::propose`].
     pub async fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<Position, ClientError> {
-        self.require_store().await?;
+        self.require_kv_store().await?;
         let command = Command::Put { key: self.namespace.key(key.into()), value: value.into() };
         let committed = self.propose(command.encode()).await?;
-        match decode_store_answer(&committed.answer)? {
+        match decode_kv_command_answer(&committed.answer)? {
             Answer::Stored => Ok(committed.at),
-            other => Err(ClientError::unexpected(&other)),
+            other => Err(ClientError::unexpected_answer(&other)),
         }
     }
 
@@ -70,14 +70,14 @@ impl Client {
         expected: Option<Bytes>,
         value: impl Into<Bytes>,
     ) -> Result<Position, ClientError> {
-        self.require_store().await?;
+        self.require_kv_store().await?;
         let key = self.namespace.key(key.into());
         let command = Command::CompareAndSet { key, expected, value: value.into() };
         let committed = self.propose(command.encode()).await?;
-        match decode_store_answer(&committed.answer)? {
+        match decode_kv_command_answer(&committed.answer)? {
             Answer::Stored => Ok(committed.at),
             Answer::Conflict(value) => Err(ClientError::Conflict(value)),
-            other => Err(ClientError::unexpected(&other)),
+            other => Err(ClientError::unexpected_answer(&other)),
         }
     }
 
@@ -177,7 +177,7 @@ impl Client {
     /// }
     /// ```
     pub async fn transact(&self, transaction: &Transaction) -> Result<Transacted, ClientError> {
-        self.require_store().await?;
+        self.require_kv_store().await?;
         let command = self.namespace.transaction(transaction.clone()).encode();
         let prefixed_result = match decode_if_supported(self.propose(command.clone()).await?)? {
             Some(prefixed_result) => prefixed_result,
@@ -192,7 +192,7 @@ impl Client {
 
     /// Sends a query to the store, and decodes its answer. This neither adds nor removes the client's prefix.
     pub(super) async fn query_store<T: DeserializeOwned>(&self, query: &Query) -> Result<T, ClientError> {
-        decode(&self.query(query.encode()).await?.answer)
+        decode_kv_answer(&self.query(query.encode()).await?.answer)
     }
 }
 
@@ -209,16 +209,16 @@ impl ClientSession {
     pub async fn transact(&self, transaction: &Transaction) -> Result<Transacted, ClientError> {
         let namespace = &self.client().namespace;
         let prefixed_transaction = namespace.transaction(transaction.clone());
-        let prefixed_result = self.transact_prefixed(&prefixed_transaction).await?;
+        let prefixed_result = self.transact_with_full_keys(&prefixed_transaction).await?;
         Ok(namespace.transacted(prefixed_result))
     }
 
     /// Applies a transaction exactly once. Its keys must already have the client's prefix.
-    pub(super) async fn transact_prefixed(
+    pub(super) async fn transact_with_full_keys(
         &self,
         transaction: &Transaction,
     ) -> Result<Transacted, ClientError> {
-        self.client().require_store().await?;
+        self.client().require_kv_store().await?;
         let command = transaction.encode();
         if let Some(result) = decode_if_supported(self.propose(command.clone()).await?)? {
             return Ok(result);

@@ -47,7 +47,7 @@ impl Client {
                     .map_err(|error| ClientError::Answer(error.to_string()))?;
                 Ok((applied_index, metadata))
             }
-            other => Err(ClientError::unexpected(&other)),
+            other => Err(ClientError::unexpected_answer(&other)),
         }
     }
 
@@ -68,7 +68,7 @@ impl Client {
         let proposal = Proposal::Metadata(Box::new(command));
         match self.call(|| Request::Propose(proposal.clone())).await? {
             Reply::Ordered { at, answer } => Ok(Ordered { at, answer: *answer }),
-            other => Err(ClientError::unexpected(&other)),
+            other => Err(ClientError::unexpected_answer(&other)),
         }
     }
 
@@ -87,7 +87,7 @@ impl Client {
             Ok((Reply::Followed { applied, commands }, _attempts)) => {
                 Ok(Some(Followed { applied, commands }))
             }
-            Ok((other, _attempts)) => Err(ClientError::unexpected(&other)),
+            Ok((other, _attempts)) => Err(ClientError::unexpected_answer(&other)),
             // The node has compacted the commands.
             Err(ClientError::Rejected(Rejection::Forgotten)) => Ok(None),
             Err(error) => Err(error),
@@ -103,7 +103,7 @@ impl Client {
     pub async fn explain(&self, node: NodeId) -> Result<Explanation, ClientError> {
         match self.call(|| Request::Explain { node }).await? {
             Reply::Explained(explanation) => Ok(*explanation),
-            other => Err(ClientError::unexpected(&other)),
+            other => Err(ClientError::unexpected_answer(&other)),
         }
     }
 }

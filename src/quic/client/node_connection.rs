@@ -18,7 +18,7 @@ use crate::node::protocol::request::Direction;
 use crate::node::{Caller, Request};
 use crate::quic::connection::dial::DialError;
 use crate::quic::connection::endpoint::Endpoint;
-use crate::quic::connection::{BULK_PRIORITY, CloseReason, identify, rotation};
+use crate::quic::connection::{BULK_PRIORITY, CloseReason, peer_identity, rotation};
 
 /// Maximum number of streams per connection that are kept for long polls. Nodes of releases that predate exchanges allow a client
 /// four streams, and one of them is the main stream.
@@ -105,9 +105,13 @@ pub(super) struct CertificateRefusal {
 
 impl FailedDial {
     /// Returns the refusal, if the node has refused this generation of the certificate in a dial that had ended by `as_of`.
-    pub(super) fn refusal(self, certificate_generation: u64, as_of: Instant) -> Option<CertificateRefusal> {
+    pub(super) fn into_certificate_refusal(
+        self,
+        certificate_generation: u64,
+        as_of: Instant,
+    ) -> Option<CertificateRefusal> {
         let is_same_certificate = self.certificate_generation == certificate_generation;
-        if self.error.is_refused && is_same_certificate && self.ended_at <= as_of {
+        if self.error.is_rejected && is_same_certificate && self.ended_at <= as_of {
             Some(CertificateRefusal { redial_at: self.ended_at + REDIAL_DELAY, error: self.error })
         } else {
             None
@@ -168,7 +172,7 @@ impl NodeConnection {
 
 impl From<DialError> for Failure {
     fn from(error: DialError) -> Failure {
-        if error.is_refused { Failure::Refused(error.reason) } else { Failure::NotSent(error.reason) }
+        if error.is_rejected { Failure::Refused(error.reason) } else { Failure::NotSent(error.reason) }
     }
 }
 
@@ -196,7 +200,7 @@ impl Dialer {
     ) -> Result<RequestStream, DialError> {
         let certificate_generation = self.endpoint.certificate_generation.get();
         // A node can refuse the certificate after the handshake, so only a reply disproves an earlier refusal.
-        let was_refused = locked_slot.failed_dial().is_some_and(|failed_dial| failed_dial.error.is_refused);
+        let was_refused = locked_slot.failed_dial().is_some_and(|failed_dial| failed_dial.error.is_rejected);
         let confirmation = if was_refused { Confirmation::FirstReply } else { Confirmation::Handshake };
         let new_connection = match self.connect(confirmation).await {
             Ok(new_connection) => new_connection,
@@ -253,7 +257,7 @@ impl Dialer {
         let certificate_generation = endpoint.certificate_generation.get();
         let connection = expectations.dial(endpoint, address, cluster_name).await?;
         let identity =
-            identify(&connection, cluster_name).map_err(|close_reason| close_reason.to_string())?;
+            peer_identity(&connection, cluster_name).map_err(|close_reason| close_reason.to_string())?;
         let Caller::Node(node) = identity.caller else {
             let close_reason = CloseReason::NotANode(identity.to_string());
             close_reason.close(&connection);
@@ -261,12 +265,12 @@ impl Dialer {
         };
         let trusted_peer = endpoint
             .trust
-            .admit(&connection)
-            .map_err(|reason| DialError { reason: reason.to_string(), is_refused: true })?;
+            .check_new_peer(&connection)
+            .map_err(|reason| DialError { reason: reason.to_string(), is_rejected: true })?;
         let main_stream = RequestStream::open(connection, trusted_peer, certificate_generation).await?;
         if confirmation == Confirmation::FirstReply || expectations.lineage.is_some() {
             // The reply to the lineage request also confirms the connection.
-            expectations.check_node(&main_stream).await?;
+            expectations.check_lineage(&main_stream).await?;
         }
         Ok(NewConnection { node, main_stream })
     }

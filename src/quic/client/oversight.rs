@@ -75,7 +75,7 @@ impl Client {
     /// Returns [`ClientError::NotUpgraded`] if a node runs a release before 0.1.4. Otherwise fails like [`Client::query`].
     pub async fn sessions(&self, selector: SessionSelector) -> Result<Vec<SessionStatus>, ClientError> {
         let mut sessions = self.read_session_table(selector).await?;
-        match self.require_store().await {
+        match self.require_kv_store().await {
             Ok(()) => self.without_prefix().read_ephemeral_keys(&mut sessions).await?,
             // Without a key-value store, sessions have no keys.
             Err(ClientError::NoMap) => {}
@@ -109,14 +109,14 @@ impl Client {
             if matches!(release, Release::UnsafeImmediate)
                 && let Some(last_id) = chunk.last()
             {
-                client.wait_for_release(*last_id).await?;
+                client.wait_for_session_removal(*last_id).await?;
             }
         }
         Ok(ids)
     }
 
     /// Waits until an ended session has left the session table, which releases its keys.
-    async fn wait_for_release(&self, session_id: LogIndex) -> Result<(), ClientError> {
+    async fn wait_for_session_removal(&self, session_id: LogIndex) -> Result<(), ClientError> {
         let deadline = self.now() + self.request_timeout();
         while !self.read_session_table(SessionSelector::Id(session_id)).await?.is_empty() {
             if self.now() >= deadline {
@@ -138,7 +138,9 @@ impl Client {
         loop {
             let (applied_index, answer) =
                 self.query_access(AccessQuery::Sessions(selector, page_start_id)).await?;
-            let AccessAnswer::Sessions(page) = answer else { return Err(ClientError::unexpected(&answer)) };
+            let AccessAnswer::Sessions(page) = answer else {
+                return Err(ClientError::unexpected_answer(&answer));
+            };
             sessions.extend(page.rows.into_iter().map(|row| SessionStatus {
                 id: row.id,
                 owner: row.owner,
@@ -181,7 +183,7 @@ impl Client {
             for (session_id, key) in page {
                 if let Ok(index) = remaining_sessions.binary_search_by_key(&session_id, |session| session.id)
                 {
-                    self.add_key(&mut remaining_sessions[index], key, &mut holder_cache).await?;
+                    self.add_key_to_session(&mut remaining_sessions[index], key, &mut holder_cache).await?;
                 }
             }
             // The session at the cursor may have more keys on the next page.
@@ -192,13 +194,13 @@ impl Client {
     }
 
     /// Adds an ephemeral key to a session: as its description, as a queue entry, or as a plain key.
-    async fn add_key(
+    async fn add_key_to_session(
         &self,
         session: &mut SessionStatus,
         key: Bytes,
         holder_cache: &mut HolderKeysByQueue,
     ) -> Result<(), ClientError> {
-        let description_key = system::description(session.id);
+        let description_key = system::description_key(session.id);
         if key == description_key {
             session.description = self.get(key).await?;
         } else if let Some((queue_kind, name)) = Queue::of_key(&key) {

@@ -155,14 +155,14 @@ impl LockGuard {
             |operation| Transaction::new().when(key.clone(), Test::CreatedAt(self.token)).then(operation);
         // `hold` writes an ephemeral key, which belongs to the session.
         let update = if_still_held(Operation::hold(key.clone(), value));
-        let update_result = session.transact_prefixed(&update).await.map_err(expired_as_lease_lost)?;
+        let update_result = session.transact_with_full_keys(&update).await.map_err(expired_as_lease_lost)?;
         match &update_result.outcomes[..] {
             // The key was overwritten, and still belonged to the session.
             [Outcome::Put(Some(overwritten))] if is_queue_entry(overwritten) => return Ok(()),
             // The key had been detached from its session, so another client may hold the lock. The write has attached it
             // again, so delete it.
             [Outcome::Put(_)] => {
-                let _ = session.transact_prefixed(&if_still_held(Operation::delete(key.clone()))).await;
+                let _ = session.transact_with_full_keys(&if_still_held(Operation::delete(key.clone()))).await;
             }
             // The condition has failed, so the key is gone.
             _ => {}
@@ -347,7 +347,7 @@ impl Lease {
     ) -> Result<LockGuard, ClientError> {
         let session = self.session();
         let entry_number = self.next_queue_entry_number();
-        session.client().fail_if_reached(Stage::Draining).await?;
+        session.client().fail_if_shutdown_reached(Stage::Draining).await?;
         let place =
             Place::new(queue, &session.client().prefixed_name(name), rule, session.id(), entry_number);
         // Create the guard before the key, so that a cancelled call leaves no key behind.
@@ -358,7 +358,7 @@ impl Lease {
             result = self.write_key_and_wait(&mut key_guard, value) => result.map_err(expired_as_lease_lost)?,
             () = self.lost() => {
                 // A shutdown also counts as a loss, but has its own error.
-                session.client().fail_if_reached(Stage::Draining).await?;
+                session.client().fail_if_shutdown_reached(Stage::Draining).await?;
                 return Err(ClientError::LeaseLost);
             }
         };
@@ -367,7 +367,7 @@ impl Lease {
         let client = session.client();
         let key_watcher =
             client.spawn(self.runtime(), watch_key(client.clone(), key_watch, key_deleted.clone()));
-        Ok(LockGuard { lease: self.with_key_deleted(key_deleted), key_guard, token, key_watcher })
+        Ok(LockGuard { lease: self.with_key_deleted_signal(key_deleted), key_guard, token, key_watcher })
     }
 
     /// Writes the key of a queue entry, waits until it may proceed, and returns its fencing token.
@@ -378,7 +378,7 @@ impl Lease {
     ) -> Result<LogIndex, ClientError> {
         let session = self.session();
         let add_entry_transaction = key_guard.place.entry(value);
-        let result = session.transact_prefixed(&add_entry_transaction).await;
+        let result = session.transact_with_full_keys(&add_entry_transaction).await;
         // A denied transaction has written no key. After any other error, the key may exist.
         let is_denied = result.as_ref().is_err_and(|error| error.denial().is_some());
         key_guard.is_released = is_denied;
@@ -397,10 +397,10 @@ impl Lease {
     ///
     /// Fails like [`ClientSession::transact`](crate::quic::ClientSession::transact).
     pub async fn set_description(&self, text: impl Into<Bytes>) -> Result<(), ClientError> {
-        let description_key = system::description(self.session().id());
+        let description_key = system::description_key(self.session().id());
         // The key is ephemeral, so it ends with the lease.
         let put_ephemeral = Operation::hold(description_key, text);
-        self.session().transact_prefixed(&Transaction::new().then(put_ephemeral)).await?;
+        self.session().transact_with_full_keys(&Transaction::new().then(put_ephemeral)).await?;
         Ok(())
     }
 }
@@ -431,7 +431,7 @@ impl Client {
             let is_shared = is_shared_entry(&key, &entry);
             are_all_shared_so_far &= is_shared;
             let description = match entry.session {
-                Some(session) => self.without_prefix().get(system::description(session)).await?,
+                Some(session) => self.without_prefix().get(system::description_key(session)).await?,
                 None => None,
             };
             let is_first = places.is_empty();

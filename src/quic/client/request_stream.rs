@@ -16,8 +16,8 @@ use crate::node::{Reply, Request};
 use crate::quic::connection::dial::DialError;
 use crate::quic::connection::trust::TrustedPeer;
 use crate::quic::connection::{
-    FrameReader, FrameWriter, GOODBYE_ID, WriterQueue, was_rejected_before_request,
-    was_rejected_for_certificate,
+    FrameReader, FrameWriter, GOODBYE_ID, WriterQueue, is_certificate_rejected_after_handshake,
+    was_rejected_before_request,
 };
 use crate::quic::signal::{SetOnDrop, Signal};
 use crate::quic::task::spawn;
@@ -40,7 +40,7 @@ pub(in crate::quic) struct RequestStream {
 /// Shared by the clones of a stream, but not by its tasks. Dropping it ends the stream.
 struct Inner {
     connection_state: Arc<ConnectionState>,
-    state: Arc<StreamState>,
+    stream_state: Arc<StreamState>,
 }
 
 /// What the streams of one connection share.
@@ -114,7 +114,7 @@ impl RequestStream {
         spawn(async move {
             tokio::select! {
                 biased;
-                () = unused_signal.raised() => {}
+                () = unused_signal.wait_until_raised() => {}
                 _ = connection.closed() => {}
                 () = task => {}
             }
@@ -132,7 +132,7 @@ impl RequestStream {
     /// Returns the reason if the node has rejected the client's certificate after the handshake.
     pub(super) fn certificate_refusal(&self) -> Option<DialError> {
         let error = self.connection().close_reason()?;
-        if was_rejected_for_certificate(&error) { Some(dial_error(&error)) } else { None }
+        if is_certificate_rejected_after_handshake(&error) { Some(dial_error(&error)) } else { None }
     }
 
     async fn open_on(
@@ -149,9 +149,9 @@ impl RequestStream {
             FrameWriter::new(send_stream, connection_state.writer_queue.clone(), write_timeout);
         spawn(Arc::clone(&state).write_frames(frame_writer));
         let frame_reader = FrameReader::new(receive_stream, CHUNK_TIMEOUT, FRAME_BYTES_MAX)
-            .with_progress(Arc::clone(&state.last_progress_at));
+            .with_progress_tracking(Arc::clone(&state.last_progress_at));
         spawn(ReplyReader { state: Arc::clone(&state) }.run(frame_reader));
-        Ok(RequestStream { inner: Arc::new(Inner { connection_state, state }) })
+        Ok(RequestStream { inner: Arc::new(Inner { connection_state, stream_state: state }) })
     }
 
     /// Opens another stream on the same connection.
@@ -161,21 +161,21 @@ impl RequestStream {
 
     /// Returns the number of requests that wait for a reply.
     pub(in crate::quic) fn pending_request_count(&self) -> usize {
-        lock(&self.inner.state.pending).reply_senders.len()
+        lock(&self.inner.stream_state.pending).reply_senders.len()
     }
 
     /// Returns the time at which the latest chunk of a long reply arrived.
     pub(super) fn last_progress_at(&self) -> Option<Instant> {
-        *lock(&self.inner.state.last_progress_at)
+        *lock(&self.inner.stream_state.last_progress_at)
     }
 
     pub(in crate::quic) fn is_open(&self) -> bool {
-        self.connection().close_reason().is_none() && !lock(&self.inner.state.pending).is_closed
+        self.connection().close_reason().is_none() && !lock(&self.inner.stream_state.pending).is_closed
     }
 
     /// Sends a request, and waits for its reply.
     pub(in crate::quic) async fn request(&self, request: Request) -> Result<Reply, Failure> {
-        let state = &*self.inner.state;
+        let state = &*self.inner.stream_state;
         if state.must_wait_for_space() {
             // Boxing the rare wait keeps the future of each request small.
             Box::pin(state.wait_for_space()).await;
@@ -192,19 +192,19 @@ impl RequestStream {
     /// Returns the failure of a queued request whose stream has ended.
     fn unanswered_failure(&self) -> Failure {
         let close_reason = self.connection().close_reason();
-        let has_received_goodbye = lock(&self.inner.state.pending).has_received_goodbye;
+        let has_received_goodbye = lock(&self.inner.stream_state.pending).has_received_goodbye;
         // A node that has rejected the connection has read none of its requests.
         let is_unread_by_node =
             has_received_goodbye || close_reason.as_ref().is_some_and(was_rejected_before_request);
-        if is_unread_by_node { self.unsent_failure() } else { Failure::Lost(self.loss_reason()) }
+        if is_unread_by_node { self.unread_failure() } else { Failure::Lost(self.loss_reason()) }
     }
 
     /// Passes a request to the writer, and returns its ID.
     fn enqueue(&self, request: Request, reply_sender: oneshot::Sender<Reply>) -> Result<u64, Failure> {
-        let state = &self.inner.state;
+        let state = &self.inner.stream_state;
         let mut pending = lock(&state.pending);
         if pending.is_closed {
-            return Err(self.unsent_failure());
+            return Err(self.unread_failure());
         }
         pending.last_request_id += 1;
         let id = pending.last_request_id;
@@ -228,7 +228,7 @@ impl RequestStream {
     }
 
     /// Returns the failure of a request that the node has not read.
-    fn unsent_failure(&self) -> Failure {
+    fn unread_failure(&self) -> Failure {
         match self.certificate_refusal() {
             Some(refusal) => Failure::Refused(refusal.reason),
             None => Failure::NotSent(self.loss_reason()),
@@ -244,12 +244,12 @@ impl RequestStream {
 }
 
 fn dial_error(error: &ConnectionError) -> DialError {
-    DialError { reason: error.to_string(), is_refused: was_rejected_for_certificate(error) }
+    DialError { reason: error.to_string(), is_rejected: is_certificate_rejected_after_handshake(error) }
 }
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        self.state.close();
+        self.stream_state.close();
     }
 }
 

@@ -41,7 +41,7 @@ impl Rounds {
     pub(super) async fn wait_to_send(&self) -> Arc<Round> {
         let round = self.join_open_round();
         if let Some(previous_completion) = &round.previous_completion {
-            let _ = timeout_at(round.send_deadline, previous_completion.raised()).await;
+            let _ = timeout_at(round.send_deadline, previous_completion.wait_until_raised()).await;
         }
         // Let the callers whose records were just acknowledged queue their next records.
         yield_now().await;

@@ -22,7 +22,7 @@ use crate::application::kv::Query;
 use crate::base::id::LogIndex;
 use crate::base::primitives::lock;
 use crate::base::time::Instant;
-use crate::client::{Answered, ClientError, Committed, LeaseTime, Numbers, Place, check_length};
+use crate::client::{Answered, ClientError, Committed, LeaseTime, Numbers, Place, check_command_length};
 use crate::cluster_state::session::{Proposal, Ticket};
 use crate::node::{Reply, Request};
 use crate::quic::Client;
@@ -115,7 +115,7 @@ impl Drop for SessionGuard {
 impl ClientSession {
     /// Makes the session end when its last clone is dropped.
     pub(super) fn with_end_on_drop(self) -> ClientSession {
-        let _lease_guard = self.client.shared.lifecycle.held_leases.begin();
+        let _lease_guard = self.client.shared.lifecycle.held_leases.register();
         let end_on_drop = SessionGuard { session: self.clone(), runtime: Handle::current(), _lease_guard };
         ClientSession { end_on_drop: Some(Arc::new(end_on_drop)), ..self }
     }
@@ -133,7 +133,7 @@ impl ClientSession {
         loop {
             match self.try_release(&releasable).await {
                 Ok(()) | Err(ClientError::Closed) => return,
-                Err(ClientError::Unavailable(_) | ClientError::Unknown(_)) if self.is_valid() => {
+                Err(ClientError::Unavailable(_) | ClientError::Unknown(_)) if self.is_certainly_open() => {
                     sleep(RETRY_DELAY).await
                 }
                 Err(_) => break,
@@ -165,7 +165,7 @@ impl ClientSession {
     }
 
     /// Returns whether the session is certainly still open. Otherwise the cluster may have expired it.
-    pub(super) fn is_valid(&self) -> bool {
+    pub(super) fn is_certainly_open(&self) -> bool {
         self.lease_time().until().is_some_and(|valid_until| self.client.now() < valid_until)
     }
 
@@ -181,7 +181,7 @@ impl ClientSession {
     /// Fails like [`ClientSession::propose`]. The session then expires after its lifetime.
     pub async fn end(&self) -> Result<(), ClientError> {
         let _release_guard = self.client.begin_release();
-        self.client.fail_if_reached(Stage::Stopping).await?;
+        self.client.fail_if_shutdown_reached(Stage::Stopping).await?;
         if lock(&self.sequence_numbers).has_ended() {
             return Ok(());
         }
@@ -218,7 +218,7 @@ impl ClientSession {
     ///   the session and read before you retry.
     /// - The other errors of [`Client::propose`].
     pub async fn propose(&self, command: Bytes) -> Result<Committed, ClientError> {
-        check_length(&command)?;
+        check_command_length(&command)?;
         self.propose_unchecked(command).await
     }
 
@@ -271,9 +271,9 @@ impl ClientSession {
             let ticket = lock(&self.sequence_numbers).ticket(sequence_number);
             Request::Propose(Proposal::Once { ticket, command: command.clone() })
         };
-        // A shutdown already waits for this command, so `Admitted` sends it even while the client drains.
+        // A shutdown already waits for this command, so `AdmittedWrite` sends it even while the client drains.
         let (reply, retry_state) =
-            self.client.call_until(deadline, &make_request, RequestKind::Admitted).await?;
+            self.client.call_until(deadline, &make_request, RequestKind::AdmittedWrite).await?;
         lock(&self.sequence_numbers).answered(self.client.now(), sequence_number, reply, &retry_state)
     }
 
@@ -302,7 +302,7 @@ impl ClientSession {
         mode: LeaveMode,
     ) -> Result<bool, ClientError> {
         let waits_for_others = mode == LeaveMode::WaitForOthers;
-        self.client.fail_if_reached(Stage::Stopping).await?;
+        self.client.fail_if_shutdown_reached(Stage::Stopping).await?;
         let releasing_session = self.clone_for_release();
         queue_entry.leave(&lock(&self.sequence_numbers));
         // `removal` returns the transaction that removes the entry, or `None` while an earlier command that could
@@ -314,7 +314,7 @@ impl ClientSession {
             }
             number_freed.await;
         };
-        let transacted = match releasing_session.transact_prefixed(&removal).await {
+        let transacted = match releasing_session.transact_with_full_keys(&removal).await {
             // The entry was deleted with the session.
             Err(ClientError::SessionExpired) => return Ok(false),
             result => result?,
@@ -346,7 +346,9 @@ impl ClientSession {
         loop {
             // `queue_entry` asks for a transaction or a query, or for neither once it may proceed.
             let result = if let Some(transaction) = queue_entry.change() {
-                self.transact_prefixed(&transaction).await.map(|transacted| queue_entry.changed(&transacted))
+                self.transact_with_full_keys(&transaction)
+                    .await
+                    .map(|transacted| queue_entry.changed(&transacted))
             } else if let Some(query) = queue_entry.query() {
                 let on_answer = |response: &Answered| {
                     let has_changes = queue_entry.answered(response.applied, &response.answer)?;
@@ -368,7 +370,7 @@ impl ClientSession {
                 Ok(()) => {}
                 // Retry through an outage: the participant keeps its queue entry for as long as its lease lasts.
                 Err(ClientError::Unavailable(_) | ClientError::Unknown(_)) => {
-                    if !self.is_valid() {
+                    if !self.is_certainly_open() {
                         return Err(ClientError::LeaseLost);
                     }
                     sleep(RETRY_DELAY).await;
@@ -432,7 +434,7 @@ impl Client {
             }
             // As the reply to `Open`, this means that the session table has no space.
             (Reply::Expired, _) => Err(ClientError::TooManySessions),
-            (other, _) => Err(ClientError::unexpected(&other)),
+            (other, _) => Err(ClientError::unexpected_answer(&other)),
         }
     }
 }

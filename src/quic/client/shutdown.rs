@@ -56,9 +56,9 @@ impl Client {
     /// already closed, or is simulated.
     fn abort_and_close(&self) -> Option<ClosedEndpoint> {
         self.shared.lifecycle.advance_to(Stage::Closed);
-        self.shared.reloader.release_endpoints();
+        self.shared.certificate_reloader.release_endpoints();
         #[cfg(feature = "config-base")]
-        crate::base::primitives::lock(&self.shared.tasks).abort_all();
+        crate::base::primitives::lock(&self.shared.background_tasks).abort_all();
         match &self.shared.transport {
             Transport::Quic(connections) => connections.close(),
             Transport::Simulated { transport, .. } => {
@@ -78,7 +78,7 @@ impl Client {
     }
 
     /// Fails with [`ClientError::Closed`] if the shutdown has reached a stage. It yields before it fails.
-    pub(super) async fn fail_if_reached(&self, stage: Stage) -> Result<(), ClientError> {
+    pub(super) async fn fail_if_shutdown_reached(&self, stage: Stage) -> Result<(), ClientError> {
         if self.has_reached(stage) { yield_then_fail().await } else { Ok(()) }
     }
 
@@ -103,7 +103,7 @@ impl Client {
 
     /// Admits a write that releases a lock, a lease or a group membership. Unlike other writes, it is admitted during a shutdown.
     pub(super) fn begin_release(&self) -> PendingGuard {
-        self.shared.lifecycle.pending_writes.begin()
+        self.shared.lifecycle.pending_writes.register()
     }
 
     /// Runs `work`. If the client is closed first, cancels it and fails with [`ClientError::Closed`].

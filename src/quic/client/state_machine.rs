@@ -29,7 +29,7 @@ impl Client {
         match self.request(address, Request::Status).await? {
             Reply::Status(status) => Ok(*status),
             Reply::Rejected(rejection) => Err(rejection.into()),
-            other => Err(ClientError::unexpected(&other)),
+            other => Err(ClientError::unexpected_answer(&other)),
         }
     }
 
@@ -47,7 +47,7 @@ impl Client {
             // An earlier release answers, but its reply has no health report.
             Reply::Answer { .. } => Ok(None),
             Reply::Rejected(rejection) => Err(rejection.into()),
-            other => Err(ClientError::unexpected(&other)),
+            other => Err(ClientError::unexpected_answer(&other)),
         }
     }
 
@@ -124,7 +124,7 @@ impl Client {
         match self.request(address, Request::Entries { from, limit }).await? {
             Reply::Entries(entries) => Ok(entries),
             Reply::Rejected(rejection) => Err(rejection.into()),
-            other => Err(ClientError::unexpected(&other)),
+            other => Err(ClientError::unexpected_answer(&other)),
         }
     }
 
@@ -140,7 +140,7 @@ impl Client {
         match self.request(address, Request::Record).await? {
             Reply::Recorded { path, steps, bytes } => Ok(Recorded { path, steps, bytes }),
             Reply::Rejected(rejection) => Err(rejection.into()),
-            other => Err(ClientError::unexpected(&other)),
+            other => Err(ClientError::unexpected_answer(&other)),
         }
     }
 
@@ -151,16 +151,16 @@ impl Client {
     /// Returns [`ClientError::Unavailable`] if the request was not sent, and [`ClientError::Unknown`] if no reply
     /// arrived. A rejection is returned as a reply, not as an error.
     pub async fn request(&self, address: &PeerName, request: Request) -> Result<Reply, ClientError> {
-        self.fail_if_reached(Stage::Stopping).await?;
+        self.fail_if_shutdown_reached(Stage::Stopping).await?;
         let deadline = Instant::now() + self.request_timeout();
-        Ok(self.attempt(address, request, deadline).await?)
+        Ok(self.request_once(address, request, deadline).await?)
     }
 
     /// Fails with [`ClientError::NoMap`] unless the cluster's state machine includes the key-value store.
     ///
     /// This keeps the store's commands from reaching another state machine.
-    pub(super) async fn require_store(&self) -> Result<(), ClientError> {
-        if self.shared.has_store.load(Ordering::Relaxed) {
+    pub(super) async fn require_kv_store(&self) -> Result<(), ClientError> {
+        if self.shared.has_kv_store.load(Ordering::Relaxed) {
             return Ok(());
         }
         // The key is arbitrary: only the form of the answer matters.
@@ -173,7 +173,7 @@ impl Client {
         if !has_store {
             return Err(ClientError::NoMap);
         }
-        self.shared.has_store.store(true, Ordering::Relaxed);
+        self.shared.has_kv_store.store(true, Ordering::Relaxed);
         Ok(())
     }
 }
@@ -184,6 +184,6 @@ fn decode_machine_status(reply: Reply) -> Result<Option<MachineStatus>, ClientEr
     match reply {
         Reply::Answer { .. } => Ok(reply.decode_node_reply()),
         Reply::Rejected(rejection) => Err(rejection.into()),
-        other => Err(ClientError::unexpected(&other)),
+        other => Err(ClientError::unexpected_answer(&other)),
     }
 }

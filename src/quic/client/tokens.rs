@@ -58,8 +58,8 @@ impl Client {
     /// Fails if the cluster cannot be reached or rejects the request. The cluster may have stored the token anyway, but
     /// it cannot be used, because its secret is lost.
     pub async fn create_token(&self, uses: u32, lifetime: Duration) -> Result<JoinToken, TokenError> {
-        let token = self.random_token()?;
-        let pinned_ca_hash = token.authority;
+        let token = self.generate_token()?;
+        let pinned_ca_hash = token.authority_hash;
         let change = Change::Create { key: token.public_key(), authority: pinned_ca_hash, uses, lifetime };
         self.send_enrollment_request(EnrollmentRequest::Change(change)).await?;
         Ok(token)
@@ -74,7 +74,9 @@ impl Client {
     /// Fails if the cluster cannot be reached or rejects the request.
     pub async fn tokens(&self) -> Result<Vec<TokenStatus>, TokenError> {
         let response = self.send_enrollment_request(EnrollmentRequest::Tokens).await?;
-        let EnrollmentResponse::Tokens(tokens) = response else { return Err(unexpected(&response)) };
+        let EnrollmentResponse::Tokens(tokens) = response else {
+            return Err(unexpected_response_error(&response));
+        };
         Ok(tokens)
     }
 
@@ -86,7 +88,7 @@ impl Client {
     pub async fn stale_tokens(&self) -> Result<Vec<String>, TokenError> {
         let (_applied_index, response) = self.query_access(AccessQuery::TokenAuthorities).await?;
         let AccessAnswer::TokenAuthorities(pinned_cas_by_token) = response else {
-            return Err(unexpected(&response));
+            return Err(unexpected_response_error(&response));
         };
         let credentials = self.credentials();
         // The client's own certificate chain may contain intermediate CAs.
@@ -129,7 +131,7 @@ impl Client {
     pub async fn sign_pending_joins(&self, authority: &Authority) -> Result<Vec<NodeId>, TokenError> {
         let response = self.send_enrollment_request(EnrollmentRequest::Uncertified).await?;
         let EnrollmentResponse::Uncertified(mut uncertified_joins) = response else {
-            return Err(unexpected(&response));
+            return Err(unexpected_response_error(&response));
         };
         let first_waiting_node = uncertified_joins.first().map(|(node, _)| *node);
         let credentials = self.credentials();
@@ -205,11 +207,11 @@ impl Client {
         let reply = self
             .request(&local_node.address, NodeRequest::Enroll(EnrollmentRequest::Preview(joiner)).into())
             .await?;
-        let Reply::Answer { .. } = reply else { return Err(unexpected(&reply)) };
+        let Reply::Answer { .. } = reply else { return Err(unexpected_response_error(&reply)) };
         match reply.decode_node_reply() {
             Some(EnrollmentResponse::Preview(replaced_member)) => Ok(replaced_member),
             Some(EnrollmentResponse::Refused(refusal)) => Err(refusal.into()),
-            other => Err(unexpected(&other)),
+            other => Err(unexpected_response_error(&other)),
         }
     }
 
@@ -233,7 +235,7 @@ impl Client {
     }
 
     /// Generates a token that pins the CA of this client's certificate.
-    fn random_token(&self) -> Result<JoinToken, TokenError> {
+    fn generate_token(&self) -> Result<JoinToken, TokenError> {
         let tls_error = |reason: &str| CredentialsError::Tls(reason.to_owned());
         let credentials = self.credentials();
         // The transport supplies both the random bytes of the secret and the CA.
@@ -268,7 +270,7 @@ impl Client {
         let deadline = Instant::now() + self.request_timeout();
         while Instant::now() < deadline {
             let reply = client.call(|| request.clone()).await?;
-            let Reply::Answer { .. } = reply else { return Err(unexpected(&reply)) };
+            let Reply::Answer { .. } = reply else { return Err(unexpected_response_error(&reply)) };
             // A node of an earlier release passes the request to its state machine, so the answer cannot be decoded.
             match reply.decode_node_reply().ok_or(JoinRefusal::FeatureLevel)? {
                 EnrollmentResponse::Pending => sleep(POLL_INTERVAL).await,
@@ -286,6 +288,6 @@ impl Client {
 }
 
 /// Returns the error for a response of the wrong kind.
-fn unexpected(response: &impl core::fmt::Debug) -> TokenError {
-    ClientError::unexpected(response).into()
+fn unexpected_response_error(response: &impl core::fmt::Debug) -> TokenError {
+    ClientError::unexpected_answer(response).into()
 }

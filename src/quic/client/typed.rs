@@ -20,7 +20,7 @@ use crate::application::typed::encoding::{
 use crate::application::typed::{DatabaseApi, OnDatabase, Replicated};
 use crate::base::codec;
 use crate::base::id::LogIndex;
-use crate::client::{Failure, check_length};
+use crate::client::{Failure, check_command_length};
 use crate::cluster_state::session::Proposal;
 use crate::node::protocol::request::NodeRequest;
 use crate::node::{MachineStatus, Rejection, Reply, Request};
@@ -114,7 +114,7 @@ impl Client {
     /// - [`ClientError::Rejected`] if the command is not allowed, for example because it is too large. It was not
     ///   applied.
     pub async fn propose(&self, command: Bytes) -> Result<Committed, ClientError> {
-        check_length(&command)?;
+        check_command_length(&command)?;
         expect_committed(self.call(|| Request::Propose(Proposal::Command(command.clone()))).await?)
     }
 
@@ -167,7 +167,7 @@ impl Client {
     ///
     /// Fails like [`Client::wait_applied`] and [`Client::query`].
     pub async fn query_local(&self, after: LogIndex, query: Bytes) -> Result<Answered, ClientError> {
-        check_length(&query)?;
+        check_command_length(&query)?;
         self.wait_applied(after).await?;
         self.read_from_local_node(|| Request::QueryStale { query: query.clone() }).await
     }
@@ -185,7 +185,7 @@ impl Client {
             .ok_or_else(|| unavailable("this client has no node in its process"))?;
         let deadline = Instant::now() + self.request_timeout();
         loop {
-            self.fail_if_reached(Stage::Stopping).await?;
+            self.fail_if_shutdown_reached(Stage::Stopping).await?;
             // An `AwaitApplied` request waits in the node until the index is applied.
             let is_long_poll = true;
             let sender = self.shared.sender();
@@ -197,7 +197,7 @@ impl Client {
                     self.shared.back_off(deadline).await;
                 }
                 Ok(Reply::Rejected(rejection)) => return Err(rejection.into()),
-                Ok(other) => return Err(ClientError::unexpected(&other)),
+                Ok(other) => return Err(ClientError::unexpected_answer(&other)),
                 // A read has no effect, so a lost reply does not make its outcome unknown.
                 Err(Failure::Lost(reason)) => return Err(unavailable(&reason)),
                 Err(failure) => return Err(failure.into()),
@@ -214,11 +214,13 @@ impl Client {
         query: Bytes,
         kind: RequestKind,
     ) -> Result<Answered, ClientError> {
-        check_length(&query)?;
+        check_command_length(&query)?;
         let deadline = self.now() + timeout;
         let make_request = || Request::Query { query: query.clone() };
         let (reply, _call) = self.call_until(deadline, &make_request, kind).await?;
-        let Reply::Answer { applied, answer } = reply else { return Err(ClientError::unexpected(&reply)) };
+        let Reply::Answer { applied, answer } = reply else {
+            return Err(ClientError::unexpected_answer(&reply));
+        };
         Ok(Answered { applied, answer })
     }
 }
@@ -261,7 +263,7 @@ impl<T: Messages> TypedClient<'_, T> {
     /// Fails like [`apply`](TypedClient::apply).
     pub async fn apply_indexed(&self, command: &T::Command) -> Result<(LogIndex, T::Answer), ClientError> {
         let deadline = Instant::now() + self.client.request_timeout();
-        let encoded_command = encoding::command::<T>(command)
+        let encoded_command = encoding::encode_command::<T>(command)
             .map_err(|error| encoding_error("the command cannot be encoded", &error))?;
         loop {
             let Committed { at: position, answer: encoded_result } =
@@ -275,7 +277,7 @@ impl<T: Messages> TypedClient<'_, T> {
                 Ok(CommandResult::TooEarly(active_version)) => (T::needed_version(command), active_version),
                 Ok(CommandResult::NoMachine) => {
                     // The cluster runs only the key-value store, so the command needs at least the next version.
-                    let active_version = self.active_version_of_store().await?;
+                    let active_version = self.active_version_of_kv_store().await?;
                     let next_version = active_version.saturating_add(1);
                     (T::needed_version(command).max(next_version), active_version)
                 }
@@ -293,7 +295,7 @@ impl<T: Messages> TypedClient<'_, T> {
     }
 
     /// Returns the active version of a cluster that has only the key-value store. Fails if no later version can add `T`.
-    async fn active_version_of_store(&self) -> Result<u16, ClientError> {
+    async fn active_version_of_kv_store(&self) -> Result<u16, ClientError> {
         let reply = self.client.call(|| NodeRequest::Health.into()).await?;
         let status: Option<MachineStatus> = reply.decode_node_reply();
         // The *rules* of a state machine are its name and its versions.
@@ -369,7 +371,7 @@ impl<T: Messages> TypedClient<'_, T> {
         match self.send_query(query, QueryMode::Now, send).await? {
             Some(reply) => Ok(reply),
             // The node has answered that the query still waits, which only a watch may do.
-            None => Err(ClientError::unexpected(&QueryResult::<()>::Waits)),
+            None => Err(ClientError::unexpected_answer(&QueryResult::<()>::Waits)),
         }
     }
 
@@ -381,7 +383,7 @@ impl<T: Messages> TypedClient<'_, T> {
         send: impl Fn(Bytes) -> F,
     ) -> Result<Option<T::Reply>, ClientError> {
         let encode_with_mode = |mode: Option<QueryMode>| {
-            encoding::query::<T>(query, mode)
+            encoding::encode_query::<T>(query, mode)
                 .map_err(|error| encoding_error("the query cannot be encoded", &error))
         };
         let mut answer = send(encode_with_mode(Some(mode))?).await?.answer;
@@ -407,7 +409,7 @@ impl<T: Messages> TypedClient<'_, T> {
                 ))
             }
             // No node sends `Nothing`, nor `Plain` for a query with a mode.
-            Ok(QueryResult::Nothing | QueryResult::Plain(_)) => Err(ClientError::unexpected(&answer)),
+            Ok(QueryResult::Nothing | QueryResult::Plain(_)) => Err(ClientError::unexpected_answer(&answer)),
             Err(error) => Err(encoding_error("the reply cannot be decoded", &error)),
         }
     }

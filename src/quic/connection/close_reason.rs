@@ -100,8 +100,8 @@ impl CloseReason {
                 Some(RejectionCause::InvalidData)
             }
             CloseReason::TooManyClients(_) | CloseReason::NoRoom(_) => Some(RejectionCause::LimitReached),
-            CloseReason::Stalled(_) => Some(RejectionCause::Stalled),
-            CloseReason::Unread(_) => Some(RejectionCause::Unread),
+            CloseReason::Stalled(_) => Some(RejectionCause::FrameStalled),
+            CloseReason::Unread(_) => Some(RejectionCause::RepliesUnread),
         }
     }
 

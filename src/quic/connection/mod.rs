@@ -60,7 +60,7 @@ pub(super) fn was_rejected_before_request(error: &ConnectionError) -> bool {
 }
 
 /// Checks whether the node, after the handshake, rejected our certificate as untrusted or as naming no known role.
-pub(super) fn was_rejected_for_certificate(error: &ConnectionError) -> bool {
+pub(super) fn is_certificate_rejected_after_handshake(error: &ConnectionError) -> bool {
     let ConnectionError::ApplicationClosed(close) = error else { return false };
     // The code of a close reason does not depend on its message, so an empty one will do.
     let untrusted_code = CloseReason::Untrusted(String::new()).code();
@@ -96,7 +96,7 @@ fn peer_chain(connection: &Connection) -> Result<Vec<CertificateDer<'static>>, I
 }
 
 /// Reads the identity from the peer's certificate, and checks that it belongs to `cluster`.
-pub(super) fn identify(connection: &Connection, cluster: &ClusterName) -> Result<Identity, CloseReason> {
+pub(super) fn peer_identity(connection: &Connection, cluster: &ClusterName) -> Result<Identity, CloseReason> {
     let chain = peer_chain(connection)?;
     let identity = Identity::of(&chain[0])?;
     if identity.cluster != *cluster {
@@ -145,7 +145,7 @@ impl FrameReader {
     }
 
     /// Records in `last_progress_at` when more of an incomplete frame has arrived.
-    pub(super) fn with_progress(self, last_progress_at: SharedInstant) -> FrameReader {
+    pub(super) fn with_progress_tracking(self, last_progress_at: SharedInstant) -> FrameReader {
         FrameReader { last_progress_at: Some(last_progress_at), ..self }
     }
 
@@ -158,7 +158,7 @@ impl FrameReader {
     ///
     /// The reservation is empty for a frame of at most [`QUOTA_EXEMPT_BYTES_MAX`].
     pub(super) fn take_last_reservation(&mut self) -> Option<Reservation> {
-        self.reservation.as_mut().map(Reservation::split_all)
+        self.reservation.as_mut().map(Reservation::take_all)
     }
 
     pub(super) fn last_frame_bytes(&self) -> usize {
@@ -252,7 +252,7 @@ pub(super) fn describe_failure(error: &ConnectionError, cluster: &ClusterName) -
     // If the peer closed the connection, it rejected our certificate; otherwise we rejected the peer's.
     let is_closed_by_peer = matches!(error, ConnectionError::ConnectionClosed(_));
     let certificate_owner = if is_closed_by_peer { "our" } else { "its" };
-    match RejectionCause::of(error) {
+    match RejectionCause::of_handshake_error(error) {
         RejectionCause::OtherAuthority => {
             let trusted_ca_owner = if is_closed_by_peer { "its" } else { "ours" };
             format!(
@@ -272,8 +272,8 @@ pub(super) fn describe_failure(error: &ConnectionError, cluster: &ClusterName) -
         | RejectionCause::Untrusted
         | RejectionCause::OwnIdentity
         | RejectionCause::InvalidData
-        | RejectionCause::Stalled
-        | RejectionCause::Unread
+        | RejectionCause::FrameStalled
+        | RejectionCause::RepliesUnread
         | RejectionCause::LimitReached
         | RejectionCause::TooManyHandshakes
         | RejectionCause::TooManyFailures => text,

@@ -67,7 +67,7 @@ pub(in crate::quic) struct NameCache {
 #[derive(Default)]
 struct CacheEntry {
     /// Addresses in the last answer that had any.
-    addresses: Vec<SocketAddr>,
+    cached_addresses: Vec<SocketAddr>,
     /// The signal of the lookup in progress, if there is one.
     pending_lookup: Option<LookupSignal>,
 }
@@ -80,7 +80,7 @@ struct Lookup {
 }
 
 /// Addresses of a name.
-pub(in crate::quic) struct Resolved {
+pub(in crate::quic) struct ResolvedAddresses {
     pub(in crate::quic) addresses: Vec<SocketAddr>,
     /// Why the latest lookup gave no result, if `addresses` are from an earlier one.
     pub(in crate::quic) lookup_error: Option<Arc<io::Error>>,
@@ -99,7 +99,7 @@ impl NameCache {
     pub(in crate::quic) async fn resolve(
         self: &Arc<Self>,
         name: &PeerName,
-    ) -> Result<Resolved, Arc<io::Error>> {
+    ) -> Result<ResolvedAddresses, Arc<io::Error>> {
         let Lookup { result_signal, cached_addresses } = self.start_or_join_lookup(name);
         // `wait_for` completes when the closure returns `Some`.
         let completion = result_signal.wait_for(|result_if_ended| result_if_ended);
@@ -112,11 +112,11 @@ impl NameCache {
             }
         };
         match lookup_result {
-            Ok(addresses) => Ok(Resolved { addresses, lookup_error: None }),
+            Ok(addresses) => Ok(ResolvedAddresses { addresses, lookup_error: None }),
             Err(error) if cached_addresses.is_empty() || error.kind() == io::ErrorKind::NotFound => {
                 Err(error)
             }
-            Err(error) => Ok(Resolved { addresses: cached_addresses, lookup_error: Some(error) }),
+            Err(error) => Ok(ResolvedAddresses { addresses: cached_addresses, lookup_error: Some(error) }),
         }
     }
 
@@ -129,7 +129,7 @@ impl NameCache {
         {
             return Lookup {
                 result_signal: result_signal.clone(),
-                cached_addresses: entry.addresses.clone(),
+                cached_addresses: entry.cached_addresses.clone(),
             };
         }
         let result_signal = Signal::new(None);
@@ -140,7 +140,7 @@ impl NameCache {
         let name_cache = Arc::clone(self);
         let resolver_future = self.resolver.resolve(name);
         let name = name.clone();
-        let cached_addresses = entry.addresses.clone();
+        let cached_addresses = entry.cached_addresses.clone();
         drop(entries);
         spawn(async move {
             let lookup_result = match timeout(LOOKUP_TIMEOUT, resolver_future).await {
@@ -161,7 +161,7 @@ impl NameCache {
         if let Ok(addresses) = lookup_result
             && !addresses.is_empty()
         {
-            entry.addresses.clone_from(addresses);
+            entry.cached_addresses.clone_from(addresses);
         }
     }
 }
@@ -199,7 +199,7 @@ mod tests {
         Arc::new(NameCache::new(Arc::new(OneIsDown { lookups: AtomicU64::new(0), until })))
     }
 
-    fn last_byte(found: &Resolved) -> u8 {
+    fn last_byte(found: &ResolvedAddresses) -> u8 {
         let SocketAddr::V4(address) = found.addresses[0] else { panic!("an address of IPv4") };
         address.ip().octets()[3]
     }

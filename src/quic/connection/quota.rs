@@ -238,7 +238,7 @@ impl Reservation {
     }
 
     /// Moves all of this reservation into a separate one.
-    pub(in crate::quic) fn split_all(&mut self) -> Reservation {
+    pub(in crate::quic) fn take_all(&mut self) -> Reservation {
         self.split(self.amount)
     }
 }

@@ -36,9 +36,9 @@ pub(in crate::quic) enum RejectionCause {
     /// The peer sent data that cannot be decoded, or that is not allowed in this place.
     InvalidData,
     /// The peer began a frame and did not finish it in time.
-    Stalled,
+    FrameStalled,
     /// The peer does not read the responses to its requests.
-    Unread,
+    RepliesUnread,
     /// The limit on connections or on memory is reached.
     LimitReached,
     /// Many handshakes are in progress: the peer must first validate its address with a Retry, or has waited too long.
@@ -59,8 +59,8 @@ impl RejectionCause {
         RejectionCause::HandshakeFailed,
         RejectionCause::OwnIdentity,
         RejectionCause::InvalidData,
-        RejectionCause::Stalled,
-        RejectionCause::Unread,
+        RejectionCause::FrameStalled,
+        RejectionCause::RepliesUnread,
         RejectionCause::LimitReached,
         RejectionCause::TooManyHandshakes,
         RejectionCause::TooManyFailures,
@@ -78,8 +78,8 @@ impl RejectionCause {
             RejectionCause::HandshakeFailed => "handshake",
             RejectionCause::OwnIdentity => "own_identity",
             RejectionCause::InvalidData => "nonsense",
-            RejectionCause::Stalled => "stalled",
-            RejectionCause::Unread => "unread",
+            RejectionCause::FrameStalled => "stalled",
+            RejectionCause::RepliesUnread => "unread",
             RejectionCause::LimitReached => "full",
             RejectionCause::TooManyHandshakes => "crowd",
             RejectionCause::TooManyFailures => "again",
@@ -99,7 +99,7 @@ impl RejectionCause {
     }
 
     /// Returns the cause of a failed handshake, from the TLS alert that either side sent (RFC 8446 §6.2).
-    pub(in crate::quic) fn of(error: &ConnectionError) -> RejectionCause {
+    pub(in crate::quic) fn of_handshake_error(error: &ConnectionError) -> RejectionCause {
         let code = match error {
             ConnectionError::TransportError(error) => u64::from(error.code),
             ConnectionError::ConnectionClosed(close) => u64::from(close.error_code),

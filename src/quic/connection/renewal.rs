@@ -46,7 +46,7 @@ struct WatchedFiles {
     /// The credentials that are in use.
     current_credentials: Credentials,
     /// Start time of the last reload that has finished.
-    last_read_began_at: Instant,
+    last_reload_started_at: Instant,
 }
 
 type EndpointList = Mutex<Vec<ReloadableEndpoint>>;
@@ -190,7 +190,7 @@ impl CertificateReloader {
         let watched_files = Arc::new(AsyncMutex::new(WatchedFiles {
             files,
             current_credentials: current,
-            last_read_began_at: Instant::now(),
+            last_reload_started_at: Instant::now(),
         }));
         *lock(&self.watched_files) = Arc::downgrade(&watched_files);
         loop {
@@ -208,7 +208,7 @@ impl CertificateReloader {
         let started_at = Instant::now();
         let reload_unless_fresh = async {
             let mut locked_files = watched_files.lock().await;
-            let was_read_meanwhile = locked_files.last_read_began_at > started_at;
+            let was_read_meanwhile = locked_files.last_reload_started_at > started_at;
             if !was_read_meanwhile {
                 self.reload(&mut locked_files).await;
             }
@@ -233,7 +233,7 @@ impl CertificateReloader {
             tracing::error!("cannot load the new certificates, so the old ones stay in use: {error}");
         }
         *lock(&self.last_error) = error;
-        watched_files.last_read_began_at = started_at;
+        watched_files.last_reload_started_at = started_at;
     }
 
     /// Reads the files, and renews the endpoints if the credentials have changed.

@@ -35,7 +35,7 @@ fn dual_stack_socket(socket_type: Type) -> io::Result<Socket> {
 }
 
 /// Returns a peer's address in its own family. A dual-stack socket reports IPv4 addresses as IPv4-mapped IPv6 addresses.
-pub(in crate::quic) fn canonical(mut address: SocketAddr) -> SocketAddr {
+pub(in crate::quic) fn canonical_address(mut address: SocketAddr) -> SocketAddr {
     address.set_ip(address.ip().to_canonical());
     address
 }

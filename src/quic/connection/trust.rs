@@ -24,7 +24,7 @@ use crate::application::access::{Denial, Policy, Sender};
 use crate::base::primitives::lock;
 use crate::node::Caller;
 use crate::quic::tls::credentials::expiry_unix_secs;
-use crate::quic::tls::identity::holder_of;
+use crate::quic::tls::identity::parse_holder;
 
 /// Maximum time between two readings of the wall clock, which may jump.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -83,12 +83,12 @@ impl TrustStore {
     }
 
     /// Checks that the peer of a new connection is trusted, and returns a handle that keeps checking it.
-    pub(in crate::quic) fn admit(
+    pub(in crate::quic) fn check_new_peer(
         self: &Arc<TrustStore>,
         connection: &Connection,
     ) -> Result<TrustedPeer, CloseReason> {
         let chain = peer_chain(connection)?;
-        let sender = holder_of(&chain[0])?.sender;
+        let sender = parse_holder(&chain[0])?.sender;
         let authorities = Arc::clone(&lock(&self.state).authorities);
         let valid_until_unix_secs = earliest_expiry(&chain).min(earliest_expiry(&authorities));
         // The handshake may have used any earlier revision of the authorities, so assume the oldest. `revalidate` then
@@ -113,7 +113,7 @@ fn earliest_expiry(certificates: &[CertificateDer<'_>]) -> u64 {
 /// Returns the principal and the certificate ID of a peer, whether it is trusted or not.
 pub(in crate::quic) fn sender_of(connection: &Connection) -> Option<Sender> {
     let chain = peer_chain(connection).ok()?;
-    let holder = holder_of(&chain[0]).ok()?;
+    let holder = parse_holder(&chain[0]).ok()?;
     Some(holder.sender)
 }
 
@@ -131,7 +131,7 @@ pub(in crate::quic) struct TrustedPeer {
 
 impl TrustedPeer {
     /// Returns the earliest expiry in the peer's chain, in seconds since the Unix epoch.
-    pub(in crate::quic) fn expires(&self) -> u64 {
+    pub(in crate::quic) fn expires_unix_seconds(&self) -> u64 {
         earliest_expiry(&self.chain)
     }
 

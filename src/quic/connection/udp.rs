@@ -33,7 +33,7 @@ impl TokioUdpSocket {
     pub(super) fn new(socket: UdpSocket) -> io::Result<TokioUdpSocket> {
         let state = UdpSocketState::new((&socket).into())?;
         Ok(TokioUdpSocket {
-            socket: register(socket, Interest::READABLE)?,
+            socket: register_with_reactor(socket, Interest::READABLE)?,
             state,
             writable_duplicate: Mutex::default(),
         })
@@ -44,7 +44,7 @@ impl TokioUdpSocket {
         let mut writable_duplicate = lock(&self.writable_duplicate);
         if writable_duplicate.is_none() {
             let duplicate = self.socket.get_ref().try_clone()?;
-            *writable_duplicate = Some(Arc::new(register(duplicate, Interest::WRITABLE)?));
+            *writable_duplicate = Some(Arc::new(register_with_reactor(duplicate, Interest::WRITABLE)?));
         }
         Ok(())
     }
@@ -52,13 +52,13 @@ impl TokioUdpSocket {
 
 // Only recent versions of tokio deprecate `with_interest`. With earlier ones, an `expect` attribute would be unfulfilled.
 #[allow(deprecated, reason = "it is unsound only for a type that does not own its descriptor")]
-fn register(socket: UdpSocket, interest: Interest) -> io::Result<AsyncFd<UdpSocket>> {
+fn register_with_reactor(socket: UdpSocket, interest: Interest) -> io::Result<AsyncFd<UdpSocket>> {
     AsyncFd::with_interest(socket, interest)
 }
 
 impl AsyncUdpSocket for TokioUdpSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(Poller { udp: self, writable_wait: None })
+        Box::pin(Poller { socket: self, writable_wait: None })
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
@@ -119,14 +119,14 @@ impl AsyncUdpSocket for TokioUdpSocket {
 
 /// Lets one connection wait for room in the send buffer.
 struct Poller {
-    udp: Arc<TokioUdpSocket>,
+    socket: Arc<TokioUdpSocket>,
     /// The wait in progress, while the send buffer is full.
     writable_wait: Option<Pin<Box<dyn Future<Output = io::Result<()>> + Send + Sync>>>,
 }
 
 impl UdpPoller for Poller {
     fn poll_writable(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Poller { udp: socket, writable_wait } = &mut *self;
+        let Poller { socket, writable_wait } = &mut *self;
         let wait = match writable_wait {
             Some(wait) => wait,
             None => {

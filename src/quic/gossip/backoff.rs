@@ -56,8 +56,8 @@ impl DialBackoffs {
             return;
         }
         let duration = match self.backoff_of(member, address) {
-            // `after` doubles its argument, which makes a factor of four.
-            Some(previous) => BACKOFF.after(previous.duration * 2),
+            // `delay_after` doubles its argument, which makes a factor of four.
+            Some(previous) => BACKOFF.delay_after(previous.duration * 2),
             None => BACKOFF.min,
         };
         self.backoffs.insert(member, MemberBackoff { address, started_at: now, duration });

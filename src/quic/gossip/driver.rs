@@ -9,7 +9,7 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant as TokioInstant, sleep_until};
 
-use super::{Gossip, GossipInput, PendingAnswers};
+use super::{GossipEndpoint, GossipInput, PendingAnswers};
 use crate::base::id::NodeId;
 use crate::base::machine::Machine as _;
 use crate::driver::Clock;
@@ -48,15 +48,14 @@ pub(in crate::quic) struct DriverHandle {
 pub(in crate::quic) fn start(
     swim: Swim,
     clock: Box<dyn Clock + Send>,
-    endpoint: Gossip,
+    endpoint: GossipEndpoint,
     input_receiver: mpsc::Receiver<GossipInput>,
     events: broadcast::Sender<Event>,
 ) -> DriverHandle {
     let (commands, command_receiver) = mpsc::channel(COMMANDS_MAX);
     let (lifecycle_sender, lifecycle) = watch::channel(swim.lifecycle());
     let pending_answers = PendingAnswers::default();
-    let driver =
-        Driver { swim, clock, gossip: endpoint, events: events.clone(), lifecycle_sender, pending_answers };
+    let driver = Driver { swim, clock, endpoint, events: events.clone(), lifecycle_sender, pending_answers };
     let task = tokio::spawn(driver.run(command_receiver, input_receiver));
     DriverHandle { commands, events, lifecycle, task }
 }
@@ -65,7 +64,7 @@ pub(in crate::quic) fn start(
 struct Driver {
     swim: Swim,
     clock: Box<dyn Clock + Send>,
-    gossip: Gossip,
+    endpoint: GossipEndpoint,
     events: broadcast::Sender<Event>,
     lifecycle_sender: watch::Sender<Lifecycle>,
     /// Requests of other members that wait for the answer of `swim`.
@@ -86,7 +85,7 @@ impl Driver {
                 Lifecycle::Gone => return,
                 // Another process has taken over the member's ID.
                 Lifecycle::Fenced => {
-                    self.gossip.close();
+                    self.endpoint.close();
                     return;
                 }
                 Lifecycle::Idle
@@ -154,7 +153,7 @@ impl Driver {
                 output @ (Output::Datagram { .. }
                 | Output::Ask { .. }
                 | Output::Answer { .. }
-                | Output::Resolve(_)) => self.gossip.handle_output(output, &mut self.pending_answers),
+                | Output::Resolve(_)) => self.endpoint.handle_output(output, &mut self.pending_answers),
             }
         }
         let lifecycle = self.swim.lifecycle();

@@ -9,7 +9,7 @@ use quinn::AsyncUdpSocket;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use super::{Gossip, GossipInput, PendingAnswers};
+use super::{GossipEndpoint, GossipInput, PendingAnswers};
 use crate::application::access::Policy;
 use crate::base::id::{ClusterName, NodeId};
 use crate::base::primitives::lock;
@@ -26,7 +26,7 @@ const INPUTS_MAX: usize = 4096;
 
 /// Gossip endpoint of a node, and the task that passes its input to the node.
 pub(in crate::quic) struct NodeGossip {
-    gossip: Gossip,
+    gossip: GossipEndpoint,
     pending_answers: Arc<Mutex<PendingAnswers>>,
     forwarding_task: JoinHandle<()>,
     /// Lets [`close`](Self::close) see when quinn has dropped the socket.
@@ -47,7 +47,7 @@ impl NodeGossip {
         let (input_sender, input_receiver) = mpsc::channel(INPUTS_MAX);
         // A Raft node has no subscribers to SWIM events.
         let event_sender = None;
-        let gossip = Gossip::start(endpoint, cluster, own_id, input_sender, event_sender);
+        let gossip = GossipEndpoint::start(endpoint, cluster, own_id, input_sender, event_sender);
         let pending_answers = Arc::new(Mutex::new(PendingAnswers::default()));
         let forwarding_task =
             spawn(forward_inputs(node_handle, input_receiver, Arc::clone(&pending_answers)));

@@ -79,7 +79,7 @@ impl AsyncUdpSocket for SocketProxy {
             open_socket.pollers.insert(poller_id, real_poller);
             poller_id
         });
-        Box::pin(PollerProxy { proxy: self, poller_id })
+        Box::pin(PollerProxy { socket_proxy: self, poller_id })
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
@@ -119,7 +119,7 @@ impl AsyncUdpSocket for SocketProxy {
 /// The poller that a connection gets. It forwards to the real one, without holding the socket open.
 #[derive(Debug)]
 struct PollerProxy {
-    proxy: Arc<SocketProxy>,
+    socket_proxy: Arc<SocketProxy>,
     /// Key in [`OpenSocket::pollers`]. `None` if the port was already closed when this was created.
     poller_id: Option<u64>,
 }
@@ -127,7 +127,7 @@ struct PollerProxy {
 impl UdpPoller for PollerProxy {
     fn poll_writable(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if let Some(poller_id) = self.poller_id
-            && let Some(open_socket) = &mut *lock(&self.proxy.open_socket)
+            && let Some(open_socket) = &mut *lock(&self.socket_proxy.open_socket)
             && let Some(poller) = open_socket.pollers.get_mut(&poller_id)
         {
             return poller.as_mut().poll_writable(cx);
@@ -140,7 +140,7 @@ impl UdpPoller for PollerProxy {
 impl Drop for PollerProxy {
     fn drop(&mut self) {
         if let Some(poller_id) = self.poller_id {
-            self.proxy.with_open_socket(|open_socket| open_socket.pollers.remove(&poller_id));
+            self.socket_proxy.with_open_socket(|open_socket| open_socket.pollers.remove(&poller_id));
         }
     }
 }

@@ -9,7 +9,7 @@ use tokio::sync::{broadcast, mpsc, oneshot};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::Gossip;
+use super::GossipEndpoint;
 use super::driver::{self, Command, DriverHandle};
 use super::port::PortGuard;
 use crate::base::id::{ClusterName, NameError, NodeId, PeerName};
@@ -226,7 +226,7 @@ pub struct SwimNode {
     /// Number of TLS sessions that other members have resumed.
     resumed_sessions: Arc<AtomicU64>,
     /// The QUIC endpoint, and the connections to the other members.
-    gossip: Gossip,
+    gossip: GossipEndpoint,
     certificate_reloader: CertificateReloader,
     /// Closes the socket when the member is dropped.
     _port_guard: PortGuard,
@@ -287,7 +287,7 @@ impl SwimNode {
             Start { wall: clock.wall(), remembered: None, seed: environment.entropy.child("swim", 0) };
         let swim = Swim::start(protocol_config, start, clock.now())?;
         let (event_sender, _) = broadcast::channel(EVENTS_MAX);
-        let gossip = Gossip::start(endpoint, cluster, id, input_sender, Some(event_sender.clone()));
+        let gossip = GossipEndpoint::start(endpoint, cluster, id, input_sender, Some(event_sender.clone()));
         let driver = driver::start(swim, clock, gossip.clone(), input_receiver, event_sender);
         Ok(SwimNode {
             id,

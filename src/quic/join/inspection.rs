@@ -27,7 +27,7 @@ use crate::quic::{Client, TokenError};
 
 /// Time limit for fetching the member list, and for each round of DNS lookups. A lookup that times out continues in the
 /// background.
-const STEP_TIMEOUT: Duration = Duration::from_millis(1800);
+const LOOKUP_TIMEOUT: Duration = Duration::from_millis(1800);
 /// Time without a message after which a voter is reported as silent.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// Maximum number of addresses that are probed if the joining node's name resolves to many.
@@ -64,7 +64,7 @@ pub(super) async fn inspect(
 ) -> Result<Inspection, JoinOutcome> {
     // The preview also validates the token, so no name is resolved and no probe sent without a valid one.
     let mut replaced_member = preview_join(client, &joiner).await?;
-    let Ok(Ok(member_list)) = timeout(STEP_TIMEOUT, client.members()).await else {
+    let Ok(Ok(member_list)) = timeout(LOOKUP_TIMEOUT, client.members()).await else {
         // The request has failed or timed out.
         return Err(JoinOutcome::no_leader());
     };
@@ -96,7 +96,7 @@ async fn preview_join(client: &Client, joiner: &JoiningNode) -> Result<Option<Re
 
 /// Awaits a DNS lookup. If it takes too long, the error asks the joining node to retry.
 async fn with_dns_timeout<T>(lookup: impl Future<Output = T>) -> Result<T, JoinOutcome> {
-    timeout(STEP_TIMEOUT, lookup)
+    timeout(LOOKUP_TIMEOUT, lookup)
         .await
         .map_err(|_| JoinOutcome::Wait("the member is waiting for its name server".to_owned()))
 }

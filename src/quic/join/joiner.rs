@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::member::admit;
+use super::member::request_admission;
 use super::{JoinError, JoinOutcome, JoinRequest, SharedSettings, Welcome, connection_challenge, inspection};
 use crate::base::codec;
 use crate::base::id::{NodeId, PeerName};
@@ -85,10 +85,10 @@ impl JoinConfig {
             let join_request = self.signed_request(&connection, &key_pair)?;
             // A member of an earlier release accepts the request only without the proof.
             let outcome: JoinOutcome = if expects_join_proof(&connection) {
-                let proof = self.sign_with_token(&join_request.joiner);
-                exchange(&connection, &(&join_request, proof)).await?
+                let proof = self.create_proof(&join_request.joiner);
+                send_request(&connection, &(&join_request, proof)).await?
             } else {
-                exchange(&connection, &join_request).await?
+                send_request(&connection, &join_request).await?
             };
             outcome.into_result()
         };
@@ -125,7 +125,7 @@ impl JoinConfig {
             }
             let request =
                 InspectionRequest { join_request: self.signed_request(&connection, &key_pair)?, nonce };
-            let response: Result<Inspection, JoinOutcome> = exchange(&connection, &request).await?;
+            let response: Result<Inspection, JoinOutcome> = send_request(&connection, &request).await?;
             let inspection = match response {
                 Ok(inspection) => inspection,
                 // No member answers an inspection with a welcome.
@@ -155,9 +155,11 @@ impl JoinConfig {
         public_key: [u8; 32],
     ) -> Result<Welcome, JoinError> {
         let joiner = self.joining_node(public_key);
-        let proof = Some(self.sign_with_token(&joiner));
+        let proof = Some(self.create_proof(&joiner));
         self.retry(|| async {
-            admit(joiner.clone(), proof.clone(), member_client, SharedSettings::default()).await.into_result()
+            request_admission(joiner.clone(), proof.clone(), member_client, SharedSettings::default())
+                .await
+                .into_result()
         })
         .await
     }
@@ -165,8 +167,8 @@ impl JoinConfig {
     /// Returns the *proof* that this node holds the token: the token's signature of `joiner`.
     ///
     /// The leader needs it, because only the member on the connection can verify the signatures in the [`JoinRequest`].
-    fn sign_with_token(&self, joiner: &JoiningNode) -> Vec<u8> {
-        self.token.key_pair().sign(&joiner.statement()).as_ref().to_vec()
+    fn create_proof(&self, joiner: &JoiningNode) -> Vec<u8> {
+        self.token.key_pair().sign(&joiner.message_to_sign()).as_ref().to_vec()
     }
 
     /// Repeats an attempt until it succeeds, its failure is final, or the timeout expires.
@@ -298,7 +300,7 @@ fn retryable_error(reason: String) -> JoinError {
 }
 
 /// Sends one request in a stream of its own, and reads the response.
-async fn exchange<T: DeserializeOwned>(
+async fn send_request<T: DeserializeOwned>(
     connection: &Connection,
     request: &impl Serialize,
 ) -> Result<T, JoinError> {
@@ -359,9 +361,9 @@ mod tests {
         let config = JoinConfig::new(token, Vec::new(), "127.0.0.1:17351".parse().unwrap());
         let key = KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
         let captured = config.signed_request(&connect(1).await, &key).unwrap();
-        let outcome: Result<Welcome, JoinError> = exchange::<JoinOutcome>(
+        let outcome: Result<Welcome, JoinError> = send_request::<JoinOutcome>(
             &connect(2).await,
-            &(&captured, config.sign_with_token(&captured.joiner)),
+            &(&captured, config.create_proof(&captured.joiner)),
         )
         .await
         .unwrap()

@@ -20,16 +20,16 @@ use crate::driver::audit::AuditLog;
 use crate::quic::client::Client;
 use crate::quic::client::tokens::TokenError;
 use crate::quic::connection::endpoint::joining::{JOIN_REQUEST_BYTES_MAX, expects_join_proof, is_inspection};
-use crate::quic::connection::socket::canonical;
+use crate::quic::connection::socket::canonical_address;
 use crate::quic::server::joiners::{JoinQueue, PendingJoiner};
-use crate::quic::tls::identity::holder_of;
+use crate::quic::tls::identity::parse_holder;
 
 /// Maximum number of joining nodes that are served concurrently. As many can wait in the queue, and further ones must retry.
 const JOINERS_MAX: usize = 16;
 /// Time limit for the answer of the leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time limit for serving one joining node.
-const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(6);
+const SERVE_TIMEOUT: Duration = Duration::from_secs(6);
 /// Values of the label `result` of `rivven_joins_total`. The server counts `handshake`, before a node reaches the queue.
 const RESULT_LABELS: [&str; 9] =
     ["welcome", "waiting", "handshake", "unknown", "expired", "revoked", "used_up", "forged", "refused"];
@@ -55,7 +55,7 @@ pub(in crate::quic) fn join_service(
                 Arc::clone(&audit_log),
                 settings.clone(),
             );
-            joiner_tasks.spawn(timeout(EXCHANGE_TIMEOUT, joiner_task));
+            joiner_tasks.spawn(timeout(SERVE_TIMEOUT, joiner_task));
             if joiner_tasks.len() >= JOINERS_MAX {
                 joiner_tasks.join_next().await;
             }
@@ -84,7 +84,7 @@ async fn serve_joiner(
     };
     if let Some(outcome) = &response.outcome {
         metrics::counter!("rivven_joins_total", "result" => result_label(outcome)).increment(1);
-        audit_outcome(&audit_log, canonical(connection.remote_address()), outcome);
+        audit_outcome(&audit_log, canonical_address(connection.remote_address()), outcome);
     }
     let is_refused = matches!(response.outcome, Some(JoinOutcome::Refused(_)));
     if !is_refused {
@@ -133,7 +133,7 @@ async fn answer_join(
         (codec::decode_borrowed(request_bytes).ok()?, None)
     };
     let outcome = match verify_signatures(connection, join_request) {
-        Ok(joiner) => admit(joiner, proof, client, settings).await,
+        Ok(joiner) => request_admission(joiner, proof, client, settings).await,
         Err(refusal) => JoinOutcome::Refused(refusal),
     };
     Some(EncodedResponse { bytes: codec::encode(&outcome), outcome: Some(outcome) })
@@ -148,7 +148,7 @@ fn audit_outcome(audit_log: &AuditLog, remote_address: SocketAddr, outcome: &Joi
         JoinOutcome::Welcome(welcome) => {
             let mut message = format!("admitted as node {}", welcome.node);
             if let Some(node_certificate) = welcome.chain().next()
-                && let Ok(holder) = holder_of(&node_certificate.into())
+                && let Ok(holder) = parse_holder(&node_certificate.into())
                 && let Some(certificate_id) = holder.sender.certificate
             {
                 message += &format!(", with certificate {certificate_id}");
@@ -178,7 +178,7 @@ fn verify_signatures(connection: &Connection, request: JoinRequest) -> Result<Jo
 /// Asks the leader to admit a joining node that has proved possession of its keys.
 ///
 /// `proof` is the token's signature of `joiner`. A joining node of an earlier release sends none.
-pub(super) async fn admit(
+pub(super) async fn request_admission(
     joiner: JoiningNode,
     proof: Option<Vec<u8>>,
     client: &Client,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::embedded::Application;
 use super::launch::{LaunchError, OwnerResources, Parts, RunningNode, system_error};
-use super::memory::{MemoryBudget, index_bytes};
+use super::memory::{MemoryBudget, record_index_bytes};
 use super::settings::NodeSettings;
 use crate::application::state_machine::StateMachine;
 use crate::driver::{Clock, Observer, Storage, recorder, run_blocking};
@@ -60,10 +60,10 @@ impl NodeBuilder {
                 "the memory budget replaces the sizes of caches and queues that were set before it"
             );
         }
-        self.config.limits = budget.limits(self.config.limits);
-        self.limits = budget.connections(self.limits);
+        self.config.limits = budget.resize_limits(self.config.limits);
+        self.limits = budget.resize_connection_limits(self.limits);
         if let Some(partitioning) = &mut self.config.partitioning {
-            partitioning.replicas = budget.replicas(partitioning.replicas);
+            partitioning.replicas = budget.resize_replica_settings(partitioning.replicas);
         }
         if let Some(recorder) = &mut self.recorder {
             recorder.bytes = budget.recorder_bytes();
@@ -130,7 +130,7 @@ impl NodeBuilder {
     ///
     /// The `application` is the state machine with its observer. No `RaftNode` owns the node, so it gets no owner resources.
     fn start_application(self, application: Box<dyn Application>) -> Result<RunningNode, LaunchError> {
-        let start = || NodeSettings::from(self).open_and_start(OwnerResources::none(), application);
+        let start = || NodeSettings::from(self).open_and_start(OwnerResources::without_owner(), application);
         match run_blocking(start) {
             Ok(start_result) => start_result,
             Err(error) => Err(system_error("cannot start a thread", error)),
@@ -158,7 +158,7 @@ impl NodeBuilder {
         C: Clock + Send + 'static,
     {
         let application = Box::new((state_machine, observer));
-        NodeSettings::from(self).start_on(parts.boxed(), OwnerResources::none(), application)
+        NodeSettings::from(self).start_on(parts.boxed(), OwnerResources::without_owner(), application)
     }
 }
 
@@ -166,7 +166,7 @@ impl From<NodeBuilder> for NodeSettings {
     fn from(builder: NodeBuilder) -> NodeSettings {
         let NodeBuilder { config, bind, data_dir, credentials, limits, recorder } = builder;
         NodeSettings {
-            index_bytes: index_bytes(&config),
+            record_index_bytes: record_index_bytes(&config),
             config,
             bind,
             open_socket: Arc::new(Environment::system),

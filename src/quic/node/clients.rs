@@ -16,7 +16,7 @@ use crate::quic::{
 };
 
 /// The source of the certificate for [`RaftNode::operator_client`](crate::RaftNode::operator_client).
-pub(crate) enum OperatorSource {
+pub(crate) enum OperatorCertificateSource {
     /// The node has no operator certificate.
     None,
     /// The development CA of this process issues the certificate.
@@ -38,7 +38,7 @@ pub(super) struct Clients {
     bind_ip: IpAddr,
     /// Opens a socket, and returns it in the *environment* of a QUIC endpoint.
     open_socket: OpenSocket,
-    operator_source: OperatorSource,
+    operator_source: OperatorCertificateSource,
 }
 
 /// The clients that the application has opened with other certificates than the node's.
@@ -55,7 +55,7 @@ impl Clients {
         config: ClientConfig,
         bind_ip: IpAddr,
         open_socket: OpenSocket,
-        operator_source: OperatorSource,
+        operator_source: OperatorCertificateSource,
     ) -> Clients {
         Clients { own_client, other_clients: Mutex::default(), config, bind_ip, open_socket, operator_source }
     }
@@ -82,7 +82,7 @@ impl Clients {
     }
 
     /// Returns the node's own client, and the others that are still in use.
-    pub(super) fn all(&self) -> Vec<Client> {
+    pub(super) fn all_clients(&self) -> Vec<Client> {
         let other_clients = lock(&self.other_clients);
         let mut clients: Vec<Client> = other_clients.clients.iter().filter_map(WeakClient::upgrade).collect();
         clients.push(self.own_client.clone());
@@ -94,25 +94,25 @@ impl Clients {
         let credentials = self.operator_credentials().await?;
         let client = self.open(&credentials, node_handle)?;
         #[cfg(feature = "config-base")]
-        if let OperatorSource::Files(files, poll_interval) = &self.operator_source {
+        if let OperatorCertificateSource::Files(files, poll_interval) = &self.operator_source {
             // Reload the certificate whenever its files change, for as long as the client exists.
             let reloader = client.certificate_reloader().clone();
-            client.keep_running(reloader.follow(files.clone(), credentials, *poll_interval));
+            client.spawn_background_task(reloader.follow(files.clone(), credentials, *poll_interval));
         }
         Ok(client)
     }
 
     async fn operator_credentials(&self) -> Result<Credentials, RaftNodeError> {
         let load_task: JoinHandle<Result<Credentials, RaftNodeError>> = match &self.operator_source {
-            OperatorSource::None => return Err(RaftNodeError::NoOperator),
-            OperatorSource::Supplied(credentials) => return Ok(Credentials::clone(credentials)),
-            OperatorSource::Development => {
+            OperatorCertificateSource::None => return Err(RaftNodeError::NoOperator),
+            OperatorCertificateSource::Supplied(credentials) => return Ok(Credentials::clone(credentials)),
+            OperatorCertificateSource::Development => {
                 let cluster = self.own_client.credentials().identity().cluster.clone();
                 let identity = Identity { caller: Caller::Operator, cluster };
                 spawn_blocking(move || development_authority().issue(identity).map_err(RaftNodeError::from))
             }
             #[cfg(feature = "config-base")]
-            OperatorSource::Files(files, _poll_interval) => {
+            OperatorCertificateSource::Files(files, _poll_interval) => {
                 let files = files.clone();
                 spawn_blocking(move || {
                     if !files.certificate.exists() {
@@ -151,7 +151,7 @@ impl Clients {
     /// Refuses further clients, and returns a guard that holds the existing ones.
     fn begin_shutdown(&self) -> CloseGuard {
         lock(&self.other_clients).is_shutting_down = true;
-        CloseGuard { clients: self.all() }
+        CloseGuard { clients: self.all_clients() }
     }
 }
 

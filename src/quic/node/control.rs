@@ -34,7 +34,7 @@ impl NodeControl {
 
     /// Returns the node's own client, and those with other certificates.
     pub(crate) fn clients(&self) -> Vec<Client> {
-        self.clients.all()
+        self.clients.all_clients()
     }
 
     /// Shuts the clients and the node down gracefully, and waits until the node has stopped.

@@ -17,7 +17,7 @@ use super::expiry_gauge::ExpiryGauge;
 use super::settings::NodeSettings;
 use super::transport::TransportSettings;
 use crate::base::id::{NodeId, PeerName};
-use crate::driver::callers::DescribeHost;
+use crate::driver::callers::HostDescriber;
 use crate::driver::event_loop::EventLoop;
 use crate::driver::observed::ObservedNode;
 use crate::driver::recorder::{self, Recorder};
@@ -55,11 +55,11 @@ impl<St, C: Clock + Send + 'static> Parts<St, C> {
     where
         St: Storage + 'static,
     {
-        self.convert(|storage| -> Box<dyn Storage> { Box::new(storage) })
+        self.map_storage(|storage| -> Box<dyn Storage> { Box::new(storage) })
     }
 
     /// Converts the store, and erases the type of the clock.
-    pub(super) fn convert<T>(self, convert_storage: impl FnOnce(St) -> T) -> Parts<T, BoxedClock> {
+    pub(super) fn map_storage<T>(self, convert_storage: impl FnOnce(St) -> T) -> Parts<T, BoxedClock> {
         let Parts { seams, gossip, storage, durable, clock } = self;
         Parts {
             seams,
@@ -159,7 +159,7 @@ pub(super) struct OwnerResources {
 
 impl OwnerResources {
     /// Returns the value for a node without an owner, as [`NodeBuilder`](crate::quic::NodeBuilder) starts it.
-    pub(super) fn none() -> OwnerResources {
+    pub(super) fn without_owner() -> OwnerResources {
         OwnerResources {
             owner_dropped: None,
             _temp_dir: None,
@@ -198,7 +198,7 @@ impl NodeSettings {
         let segment_salt = environment.entropy.stream("segment salt", STREAM_INDEX).draw();
         // `durable` is the state that the store has recovered from the disk.
         let (storage, durable) = open_folder(&folder, &store_owner, segment_salt)?;
-        let storage = storage.with_index_bytes(self.index_bytes);
+        let storage = storage.with_index_bytes(self.record_index_bytes);
         let gossip_environment = match &config.gossip {
             Some(gossip_config) => {
                 Some(self.listen(SocketAddr::new(bind.ip(), gossip_config.address.port()))?)
@@ -273,7 +273,7 @@ impl NodeSettings {
         let transport_settings = TransportSettings {
             limits: connection_limits,
             timeouts: Timeouts::for_node(config.timing.election_timeout.end),
-            recorder: recorder_trigger.clone(),
+            recorder_trigger: recorder_trigger.clone(),
             join_queue: owner_resources.join_queue.take(),
         };
         let mut transport =
@@ -296,7 +296,7 @@ impl NodeSettings {
         let mut driver = EventLoop::new(node, clock, transport, workers, inbox_receiver);
         driver.transport_inputs = input_receiver;
         let disk_usage_sampler = owner_resources.disk_usage_sampler.take();
-        driver.set_host_describer(vitals_callback(&certificate_reloader, &handle, disk_usage_sampler));
+        driver.set_host_describer(host_describer(&certificate_reloader, &handle, disk_usage_sampler));
         tracing::info!(
             address = %config.address,
             listening = environment.socket.local_addr().ok().map(tracing::field::display),
@@ -328,13 +328,13 @@ impl NodeSettings {
 }
 
 /// Returns a callback that adds the expiry of certificates and the disk usage to the node's health report (its *vitals*).
-fn vitals_callback(
+fn host_describer(
     certificate_reloader: &CertificateReloader,
     handle: &Handle,
     disk_usage_sampler: Option<DiskUsageSampler>,
-) -> DescribeHost {
+) -> HostDescriber {
     let certificate_reloader = certificate_reloader.clone();
-    let caller_expiries = handle.expiries.clone();
+    let caller_expiries = handle.certificate_expiries.clone();
     Box::new(move |vitals| {
         certificate_reloader.fill_vitals(vitals);
         // Of the connected callers, report the one whose certificate expires first.

@@ -84,7 +84,7 @@ impl MemoryBudget {
     }
 
     /// Returns `limits` with the sizes that this budget gives the Raft log and the queries.
-    pub(crate) fn limits(self, limits: Limits) -> Limits {
+    pub(crate) fn resize_limits(self, limits: Limits) -> Limits {
         Limits {
             snapshot_bytes: to_u64(self.bytes() / RAFT_LOG_DIVISOR),
             retained_bytes: to_u64(self.bytes() / RETAINED_ENTRIES_DIVISOR),
@@ -94,7 +94,7 @@ impl MemoryBudget {
     }
 
     /// Returns `settings` with the sizes that this budget gives the recent records (the tail) and the unwritten ones.
-    pub(crate) fn replicas(self, settings: replicas::Settings) -> replicas::Settings {
+    pub(crate) fn resize_replica_settings(self, settings: replicas::Settings) -> replicas::Settings {
         replicas::Settings {
             tail_bytes: self.bytes() / RECORD_CACHE_DIVISOR,
             unwritten_bytes_max: self.bytes() / RECORD_CACHE_DIVISOR,
@@ -103,7 +103,7 @@ impl MemoryBudget {
     }
 
     /// Returns `limits` with the size that this budget gives requests and responses.
-    pub(crate) fn connections(self, limits: ConnectionLimits) -> ConnectionLimits {
+    pub(crate) fn resize_connection_limits(self, limits: ConnectionLimits) -> ConnectionLimits {
         let callers_bytes_max = (self.bytes() / CALLERS_DIVISOR).max(CALLERS_BYTES_MIN);
         ConnectionLimits { callers_bytes_max, ..limits }
     }
@@ -118,7 +118,7 @@ impl MemoryBudget {
 ///
 /// The index has no setting of its own. It gets as much as the cache of recent records, and at least its share of the
 /// smallest budget.
-pub(super) fn index_bytes(config: &Config) -> usize {
+pub(super) fn record_index_bytes(config: &Config) -> usize {
     let bytes_min = MemoryBudget::MIN.bytes() / RECORD_CACHE_DIVISOR;
     match &config.partitioning {
         Some(partitioning) => partitioning.replicas.tail_bytes.max(bytes_min),

@@ -127,7 +127,7 @@ impl RaftNode {
     ///
     /// It is awaited when the node has stopped, or dropped if the node is dropped.
     #[cfg(feature = "config-base")]
-    pub(crate) fn on_stopped(&mut self, service_shutdown: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn run_when_stopped(&mut self, service_shutdown: impl Future<Output = ()> + Send + 'static) {
         self.termination.on_stopped(Box::pin(service_shutdown));
     }
 

@@ -40,7 +40,7 @@ pub(crate) struct NodeSettings {
     /// The settings of the flight recorder. `None` disables it.
     pub(crate) recorder: Option<recorder::Settings>,
     /// The memory in which the store caches its index of partition records on disk.
-    pub(crate) index_bytes: usize,
+    pub(crate) record_index_bytes: usize,
     /// The settings of the sans-IO node that `config` lacks, such as its bootstrap policy and its leader priority.
     pub(crate) options: StartOptions,
     /// The settings that a joining node inherits. With `None`, the node serves no join requests.

@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use tokio::task::{JoinSet, spawn_blocking};
 
 use super::boxed::{BoxedMachine, EventCallback};
-use super::clients::{Clients, OperatorSource};
+use super::clients::{Clients, OperatorCertificateSource};
 use super::embedded::Application;
 use super::launch::{DriverFuture, DriverJoinHandle, OwnerResources, system_error};
 use super::lineage_notifier::LineageNotifier;
@@ -91,8 +91,8 @@ impl RaftNodeBuilder {
         let start_node = move || {
             // A node without configured credentials uses the development CA, which can also issue an operator certificate.
             let operator_certificate_source = match self.config.credentials {
-                Some(_) => OperatorSource::None,
-                None => OperatorSource::Development,
+                Some(_) => OperatorCertificateSource::None,
+                None => OperatorCertificateSource::Development,
             };
             let (settings, temp_dir) = self.config.into_settings(self.bind_address, self.memory_budget)?;
             let ignore_events = EventCallback(|_| ());
@@ -166,7 +166,7 @@ impl RaftNode {
     /// `application` holds the application's state machine and observer. The node keeps `temp_dir` alive until it stops.
     pub(crate) fn launch(
         settings: NodeSettings,
-        operator_certificate_source: OperatorSource,
+        operator_certificate_source: OperatorCertificateSource,
         temp_dir: Option<Arc<tempfile::TempDir>>,
         application: Box<dyn Application>,
     ) -> Result<RaftNode, RaftNodeError> {
@@ -176,7 +176,7 @@ impl RaftNode {
                  or run the application in virtual time with `rivven_sim::application`"
             );
         }
-        RaftNode::assemble(
+        RaftNode::start_with_client(
             settings,
             operator_certificate_source,
             temp_dir,
@@ -215,7 +215,7 @@ impl RaftNode {
         let application = Box::new((state_machine, observer));
         let start_node = |settings: NodeSettings, owner_resources| {
             let node_id = settings.config.id;
-            let parts_with_workers = parts.convert(|disk| DiskWorkers::new(disk, node_id));
+            let parts_with_workers = parts.map_storage(|disk| DiskWorkers::new(disk, node_id));
             settings.launch(
                 parts_with_workers,
                 // The simulated workers have no threads to start.
@@ -225,15 +225,15 @@ impl RaftNode {
                 application,
             )
         };
-        let operator_certificate_source = OperatorSource::Supplied(Box::new(operator_credentials));
+        let operator_certificate_source = OperatorCertificateSource::Supplied(Box::new(operator_credentials));
         let temp_dir = None;
-        RaftNode::assemble(settings, operator_certificate_source, temp_dir, Box::new(start_node))
+        RaftNode::start_with_client(settings, operator_certificate_source, temp_dir, Box::new(start_node))
     }
 
     /// Opens the client of a node, lets `start_node` start the node, and connects the two.
-    fn assemble(
+    fn start_with_client(
         mut settings: NodeSettings,
-        operator_certificate_source: OperatorSource,
+        operator_certificate_source: OperatorCertificateSource,
         temp_dir: Option<Arc<tempfile::TempDir>>,
         start_node: Box<dyn FnOnce(NodeSettings, OwnerResources) -> Result<RunningNode, LaunchError> + '_>,
     ) -> Result<RaftNode, RaftNodeError> {

@@ -83,9 +83,9 @@ impl Termination {
         if let Some(components) = components {
             self.spawn_and_signal(components.join(Arc::clone(&self.driver_result)), &self.components_stopped);
         }
-        self.components_stopped.raised().await;
+        self.components_stopped.wait_until_raised().await;
         if let Some(graceful_shutdown_done) = self.graceful_shutdown_done.get() {
-            graceful_shutdown_done.raised().await;
+            graceful_shutdown_done.wait_until_raised().await;
         }
         match self.driver_result.get() {
             Some(result) => result.clone().map_err(RaftNodeError::Driver),

@@ -29,7 +29,7 @@ use crate::driver::audit;
 use crate::node::Caller;
 use crate::quic::connection::endpoint::acceptor::ExpiredHolderSlot;
 use crate::quic::connection::reason::RejectionCause;
-use crate::quic::connection::socket::canonical;
+use crate::quic::connection::socket::canonical_address;
 use crate::quic::connection::timeouts::IDLE_TIMEOUT;
 
 /// Maximum duration of a handshake.
@@ -106,7 +106,7 @@ impl Admission {
         incoming: Incoming,
         make_config: impl FnOnce(ExpiredHolderSlot) -> Option<Arc<quinn::ServerConfig>>,
     ) -> Result<Connection, HandshakeFailure> {
-        let from = canonical(incoming.remote_address());
+        let from = canonical_address(incoming.remote_address());
         // Without a validated address, the packets may come from another sender that forged it.
         let is_address_validated = incoming.remote_address_validated();
         let has_too_many_failures = lock(&self.failure_limiter).check_rate_limited(from.ip(), Instant::now());
@@ -196,7 +196,7 @@ impl Admission {
             self.report_without_audit(from, RejectionCause::Expired, error);
             return;
         }
-        let cause = RejectionCause::of(error);
+        let cause = RejectionCause::of_handshake_error(error);
         // A TLS client sends its certificate only after it has received the server's handshake messages. So a peer that is
         // rejected for its certificate, or for having none, has proved that it owns its address.
         let is_certificate_rejected =
@@ -237,7 +237,7 @@ impl Admission {
         if cause.is_certificate_error() {
             let authenticated_sender = None;
             let request_name = "connect";
-            audit::write(
+            audit::write_event(
                 authenticated_sender,
                 Some(from),
                 request_name,

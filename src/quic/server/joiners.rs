@@ -9,7 +9,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::admission::Admission;
 use crate::quic::connection::endpoint::Endpoint;
-use crate::quic::connection::socket::canonical;
+use crate::quic::connection::socket::canonical_address;
 
 /// Queue of the joining nodes that have completed their handshake.
 pub(crate) type JoinQueue = mpsc::Sender<PendingJoiner>;
@@ -29,7 +29,7 @@ pub(super) async fn handle_connection(
     admission: Arc<Admission>,
     join_queue: JoinQueue,
 ) {
-    let remote_ip = canonical(incoming.remote_address()).ip();
+    let remote_ip = canonical_address(incoming.remote_address()).ip();
     let make_config = |_expired_holder_slot| endpoint.config_for_joiner();
     let Ok(connection) = admission.complete_handshake_with(incoming, make_config).await else {
         // The label names the step at which the join failed.

@@ -16,8 +16,8 @@ use rcgen::{
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
 use super::credentials::{
-    claims_issuer, is_self_signed, read_certificates, read_keys, read_without_keys, unreadable_file_error,
-    unwritable_file_error, write_pair,
+    is_nominally_issued_by, is_self_signed, read_certificates, read_keys, read_without_private_keys,
+    unreadable_file_error, unwritable_file_error, write_certificates_and_key,
 };
 use super::identity::dns_names_of;
 use super::issuer::{Issuer, IssuerError};
@@ -157,7 +157,7 @@ impl Authority {
                 if matches!(error, IssuerError::UnusableKey) { &key_path } else { &certificate_path };
             unreadable_file_error(faulty_path, error.to_string())
         })?;
-        let certificate_pem = read_without_keys(&certificate_path)?;
+        let certificate_pem = read_without_private_keys(&certificate_path)?;
         Ok(Authority { key_source: KeySource::System, issuer, certificate_pem })
     }
 
@@ -210,7 +210,12 @@ impl Authority {
     ///
     /// Returns [`CredentialsError::Unwritable`] if a file cannot be written.
     pub fn write(&self, dir: &Path) -> Result<(), CredentialsError> {
-        write_pair(&dir.join(CERTIFICATE_FILE), &self.certificate_pem, &dir.join(KEY_FILE), &self.issuer.key)
+        write_certificates_and_key(
+            &dir.join(CERTIFICATE_FILE),
+            &self.certificate_pem,
+            &dir.join(KEY_FILE),
+            &self.issuer.key,
+        )
     }
 
     /// Generates a private key, and issues a certificate for it with this identity.
@@ -293,7 +298,7 @@ impl Authority {
 
     /// Returns the hash with which join tokens pin this CA. It is all zeros if the certificate cannot be parsed.
     #[cfg(any(test, feature = "config-base"))]
-    pub(crate) fn hash(&self) -> AuthorityHash {
+    pub(crate) fn pinning_hash(&self) -> AuthorityHash {
         authority_hash(self.issuer.top_ca()).unwrap_or_default()
     }
 
@@ -316,7 +321,7 @@ impl Authority {
         }
         // This is an intermediate CA whose root is not in `ca.pem`, so the token may pin that root.
         match signer_credentials.authorities.iter().find(|authority| is_pinned(authority)) {
-            Some(root) => claims_issuer(top_ca, root).then_some(root),
+            Some(root) => is_nominally_issued_by(top_ca, root).then_some(root),
             None => {
                 // The signer does not know the root either. If it trusts only this CA, then this CA has issued the
                 // signer's certificate. The cluster has accepted that certificate, so it trusts this CA.
@@ -348,7 +353,7 @@ impl Authority {
     ) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
         // A simulated CA must not read the system's clock.
         if matches!(self.key_source, KeySource::System) {
-            self.issuer.check_dates()?;
+            self.issuer.check_validity_periods()?;
         }
         params.serial_number = Some(serial_number(public_key.der_bytes()));
         self.issuer.sign(params, public_key, trust_anchor)
@@ -370,7 +375,7 @@ fn private_key_der(key: &KeyPair) -> PrivateKeyDer<'static> {
 
 /// Returns the parameters of a certificate for a holder without a name, with rcgen's default validity.
 fn certificate_params(identity: &Identity) -> Result<CertificateParams, CredentialsError> {
-    let mut params = CertificateParams::new(identity.names())?;
+    let mut params = CertificateParams::new(identity.dns_names())?;
     params.distinguished_name = common_name(&identity.to_string());
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];

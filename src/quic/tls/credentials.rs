@@ -15,7 +15,7 @@ use x509_parser::extensions::ParsedExtension;
 use x509_parser::prelude::X509Certificate;
 
 use super::files::{StagedFile, Visibility, write_file};
-use super::identity::{Holder, holder_of};
+use super::identity::{Holder, parse_holder};
 use super::provider::crypto_provider;
 use crate::application::access::{CertificateId, Principal, Sender};
 use crate::base::redact::{redact, redact_path};
@@ -136,7 +136,7 @@ impl Credentials {
             return write_file(key_path, self.to_pem().as_bytes(), Visibility::Owner)
                 .map_err(|error| unwritable_file_error(key_path, &error));
         }
-        write_pair(certificate_path, certificates_in_pem(&self.chain), key_path, &self.key)
+        write_certificates_and_key(certificate_path, certificates_to_pem(&self.chain), key_path, &self.key)
     }
 
     pub(in crate::quic) fn new(
@@ -146,7 +146,7 @@ impl Credentials {
         identity: Identity,
     ) -> Credentials {
         let sender = if let Some(leaf) = chain.first()
-            && let Ok(holder) = holder_of(leaf)
+            && let Ok(holder) = parse_holder(leaf)
         {
             holder.sender
         } else {
@@ -192,7 +192,7 @@ impl Credentials {
     /// Removes each CA from the chain that is not trusted and does not descend from a trusted CA.
     ///
     /// [`read`](Self::read) would trust such a CA if these credentials were written to a single file.
-    pub(in crate::quic) fn trim_chain(&mut self) {
+    pub(in crate::quic) fn remove_untrusted_cas_from_chain(&mut self) {
         // Like the TLS verifier, this compares only names, and not key identifiers.
         let is_issued_by = |certificate: &[u8], issuer: &[u8]| {
             let Some(certificate) = parse_certificate(certificate) else { return false };
@@ -226,7 +226,7 @@ impl Credentials {
             }
         }
         let mut sections: Vec<String> =
-            distinct_certificates.iter().map(|certificate| certificates_in_pem([certificate])).collect();
+            distinct_certificates.iter().map(|certificate| certificates_to_pem([certificate])).collect();
         sections.push(key_to_pem(&self.key));
         sections.join("\n")
     }
@@ -240,7 +240,7 @@ impl Credentials {
 }
 
 /// Writes certificates, which are in PEM, and their key. If one of the files cannot be prepared, neither changes.
-pub(super) fn write_pair(
+pub(super) fn write_certificates_and_key(
     certificate_path: &Path,
     certificates: impl AsRef<[u8]>,
     key_path: &Path,
@@ -256,7 +256,7 @@ pub(super) fn write_pair(
     staged_key.publish().map_err(|error| unwritable_file_error(key_path, &error))
 }
 
-pub(crate) fn certificates_in_pem(certificates: impl IntoIterator<Item = impl AsRef<[u8]>>) -> String {
+pub(crate) fn certificates_to_pem(certificates: impl IntoIterator<Item = impl AsRef<[u8]>>) -> String {
     certificates.into_iter().map(|der| encode_pem("CERTIFICATE", der.as_ref())).collect()
 }
 
@@ -302,7 +302,7 @@ impl CertificateId {
         let mut ids = BTreeSet::new();
         for certificate in read_certificates(path)? {
             if !is_authority(&certificate)
-                && let Ok(holder) = holder_of(&certificate)
+                && let Ok(holder) = parse_holder(&certificate)
                 && let Some(id) = holder.sender.certificate
             {
                 ids.insert(id.to_string());
@@ -330,7 +330,7 @@ struct HolderChain {
 /// The keys in `key_path` are read only to choose among several leaves of the same holder.
 fn read_chain(certificate_path: &Path, key_path: &Path) -> Result<HolderChain, CredentialsError> {
     let mut chain = read_certificates(certificate_path)?;
-    // If no certificate has an identity, the first one stands in for the leaf, and `holder_of` below reports the error.
+    // If no certificate has an identity, the first one stands in for the leaf, and `parse_holder` below reports the error.
     let leaf_index = chain.iter().position(|certificate| Identity::of(certificate).is_ok()).unwrap_or(0);
     let first_leaf = chain.remove(leaf_index);
     chain.insert(0, first_leaf);
@@ -345,16 +345,16 @@ fn read_chain(certificate_path: &Path, key_path: &Path) -> Result<HolderChain, C
             chain[0] = latest_leaf;
         }
     }
-    let holder = holder_of(&chain[0])
+    let holder = parse_holder(&chain[0])
         .map_err(|error| CredentialsError::Identity { path: certificate_path.to_owned(), error })?;
     Ok(HolderChain { chain, holder })
 }
 
 /// Removes and returns all further certificates of the holder that the first certificate names.
 fn take_other_leaves(chain: &mut Vec<CertificateDer<'static>>) -> Vec<CertificateDer<'static>> {
-    let Ok(leaf_holder) = holder_of(&chain[0]) else { return Vec::new() };
+    let Ok(leaf_holder) = parse_holder(&chain[0]) else { return Vec::new() };
     let has_same_holder = |certificate: &CertificateDer<'_>| {
-        holder_of(certificate).is_ok_and(|holder| {
+        parse_holder(certificate).is_ok_and(|holder| {
             holder.identity == leaf_holder.identity && holder.sender.principal == leaf_holder.sender.principal
         })
     };
@@ -366,13 +366,13 @@ fn is_authority(certificate: &CertificateDer<'_>) -> bool {
 }
 
 pub(in crate::quic) fn is_self_signed(certificate: &CertificateDer<'_>) -> bool {
-    claims_issuer(certificate, certificate)
+    is_nominally_issued_by(certificate, certificate)
 }
 
 /// Returns whether `certificate` claims to be issued by `issuer`. This checks no signature.
 ///
 /// The names must match, and so must the key identifiers if both certificates have one.
-pub(super) fn claims_issuer(certificate: &CertificateDer<'_>, issuer: &CertificateDer<'_>) -> bool {
+pub(super) fn is_nominally_issued_by(certificate: &CertificateDer<'_>, issuer: &CertificateDer<'_>) -> bool {
     let Some(certificate) = parse_certificate(certificate) else { return false };
     let Some(issuer) = parse_certificate(issuer) else { return false };
     let expected_key_id = certificate.iter_extensions().find_map(|extension| {
@@ -417,9 +417,9 @@ pub(crate) fn read_pem(path: &Path) -> Result<Vec<u8>, CredentialsError> {
 }
 
 /// Returns the content of a PEM file, for a world-readable copy. If the file has a private key, returns only its certificates.
-pub(crate) fn read_without_keys(path: &Path) -> Result<Vec<u8>, CredentialsError> {
+pub(crate) fn read_without_private_keys(path: &Path) -> Result<Vec<u8>, CredentialsError> {
     if String::from_utf8_lossy(&read_pem(path)?).contains("PRIVATE KEY") {
-        return Ok(certificates_in_pem(read_certificates(path)?).into_bytes());
+        return Ok(certificates_to_pem(read_certificates(path)?).into_bytes());
     }
     fs::read(path).map_err(|error| unreadable_file_error(path, error.to_string()))
 }
@@ -647,7 +647,7 @@ mod tests {
         for (parts, expected) in [
             ([old.to_pem(), new.to_pem()], &new),
             ([new.to_pem(), old.to_pem()], &new),
-            ([certificates_in_pem(&new.chain) + &invalid_key, old.to_pem()], &old),
+            ([certificates_to_pem(&new.chain) + &invalid_key, old.to_pem()], &old),
             ([old.to_pem(), stranger.to_pem()], &old),
         ] {
             fs::write(&path, parts.concat()).unwrap();
@@ -666,8 +666,8 @@ mod tests {
         own.clone().trusting(&own).write(&path, &path).unwrap();
         assert_eq!(Credentials::read(&path, &path, &path).unwrap(), own);
         assert_eq!(Some(CertificateId::read(&path).unwrap().0), own.sender.certificate);
-        let public = certificates_in_pem(own.chain.iter().chain(&own.authorities));
-        assert_eq!(read_without_keys(&path).unwrap(), public.as_bytes());
+        let public = certificates_to_pem(own.chain.iter().chain(&own.authorities));
+        assert_eq!(read_without_private_keys(&path).unwrap(), public.as_bytes());
     }
 
     #[test]
@@ -679,8 +679,8 @@ mod tests {
         let website = rcgen::generate_simple_self_signed(["example.com".to_owned()]).unwrap();
         for (text, reason) in [
             (key_to_pem(&own.key), "no certificate"),
-            (certificates_in_pem(&own.chain), "append ca.pem"),
-            (certificates_in_pem(&own.authorities).repeat(2), "DNS names: none"),
+            (certificates_to_pem(&own.chain), "append ca.pem"),
+            (certificates_to_pem(&own.authorities).repeat(2), "DNS names: none"),
             (website.cert.pem(), "DNS names: example.com"),
         ] {
             fs::write(&path, text).unwrap();
@@ -696,7 +696,7 @@ mod tests {
         let mut params = authority("ca");
         params.use_authority_key_identifier_extension = true;
         let new = params.signed_by(&KeyPair::generate().unwrap(), &old).unwrap();
-        assert!(claims_issuer(new.der(), old.der()));
+        assert!(is_nominally_issued_by(new.der(), old.der()));
         assert!(!is_self_signed(new.der()));
         assert!(is_authority(new.der()));
         assert!(!is_self_signed(&vec![0].into()));
@@ -723,7 +723,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let own = authority("issuing").signed_by(&own_key, &middle).unwrap();
         let all = [own.der().clone(), middle.der().clone(), root.der().clone()];
-        fs::write(folder.path().join("ca.pem"), certificates_in_pem(&all)).unwrap();
+        fs::write(folder.path().join("ca.pem"), certificates_to_pem(&all)).unwrap();
         fs::write(folder.path().join("ca.key"), own_key.serialize_pem()).unwrap();
         let issued = client(&Authority::read(folder.path()).unwrap(), "shop.client", 1 << 33);
         let path = folder.path().join("client.pem");

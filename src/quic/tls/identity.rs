@@ -86,12 +86,12 @@ impl Identity {
     ///
     /// Fails if the certificate cannot be parsed or contains no identity.
     pub fn of(certificate: &CertificateDer<'_>) -> Result<Identity, IdentityError> {
-        holder_of(certificate).map(|holder| holder.identity)
+        parse_holder(certificate).map(|holder| holder.identity)
     }
 
     /// Returns the DNS names for a certificate with this identity.
     #[must_use]
-    pub(in crate::quic) fn names(&self) -> Vec<String> {
+    pub(in crate::quic) fn dns_names(&self) -> Vec<String> {
         let unnamed_principal = Principal::from(self.caller);
         dns_names_of(&unnamed_principal, &self.cluster)
     }
@@ -110,7 +110,7 @@ pub(super) fn dns_names_of(principal: &Principal, cluster: &ClusterName) -> Vec<
 ///
 /// A certificate may list several principals. Releases before 0.1.3 know only unnamed ones, such as `client.demo.rivven`. So
 /// the first unnamed principal decides the role and the cluster, or else the first of all.
-pub(in crate::quic) fn holder_of(certificate: &CertificateDer<'_>) -> Result<Holder, IdentityError> {
+pub(in crate::quic) fn parse_holder(certificate: &CertificateDer<'_>) -> Result<Holder, IdentityError> {
     let end_entity = webpki::EndEntityCert::try_from(certificate)
         .map_err(|error| IdentityError::Unreadable(error.to_string()))?;
     let mut candidates: Vec<ParsedDnsName> =
@@ -154,7 +154,7 @@ pub(in crate::quic) fn server_name(cluster: &ClusterName) -> String {
 
 /// Returns the DNS name that only the certificate of this node contains.
 #[must_use]
-pub(in crate::quic) fn node_name(node: NodeId, cluster: &ClusterName) -> String {
+pub(in crate::quic) fn node_dns_name(node: NodeId, cluster: &ClusterName) -> String {
     format!("node-{node}.{cluster}.{TOP_LEVEL_DOMAIN}")
 }
 
@@ -185,7 +185,7 @@ mod tests {
         let holder = |names: &[&str]| {
             let names: Vec<String> = names.iter().map(|name| format!("{name}.demo.rivven")).collect();
             let certificate = rcgen::generate_simple_self_signed(names).unwrap().cert;
-            holder_of(certificate.der()).map(|holder| holder.sender.principal.to_string()).ok()
+            parse_holder(certificate.der()).map(|holder| holder.sender.principal.to_string()).ok()
         };
         assert_eq!(holder(&["Shop.client"]).unwrap(), "shop.client");
         assert_eq!(holder(&["OPERATOR"]).unwrap(), "operator");
@@ -198,7 +198,7 @@ mod tests {
     #[test]
     fn identity_round_trips_through_dns_names() {
         for caller in [Caller::Node(NodeId::new(3).unwrap()), Caller::Client, Caller::Operator] {
-            let names = identity(caller).names();
+            let names = identity(caller).dns_names();
             let expected = ParsedDnsName { principal: caller.into(), identity: identity(caller) };
             assert_eq!(parse_dns_name(&names[0]), Some(expected));
         }

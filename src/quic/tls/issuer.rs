@@ -14,7 +14,8 @@ use webpki::{EndEntityCert, KeyUsage};
 use x509_parser::prelude::X509Certificate;
 
 use super::credentials::{
-    CredentialsError, claims_issuer, expiry_unix_secs, is_self_signed, matches_private_key, parse_certificate,
+    CredentialsError, expiry_unix_secs, is_nominally_issued_by, is_self_signed, matches_private_key,
+    parse_certificate,
 };
 use super::provider::crypto_provider;
 
@@ -67,7 +68,7 @@ impl Issuer {
         key: PrivateKeyDer<'static>,
         mut certificates: Vec<CertificateDer<'static>>,
     ) -> Result<Issuer, IssuerError> {
-        if signer_of(&key).is_none() {
+        if signer_and_algorithm(&key).is_none() {
             return Err(IssuerError::UnusableKey);
         }
         // Each search below starts from the end, and so finds the match that expires last.
@@ -81,7 +82,7 @@ impl Issuer {
             next_position = if is_self_signed(&certificate) {
                 None
             } else {
-                certificates.iter().rposition(|candidate| claims_issuer(&certificate, candidate))
+                certificates.iter().rposition(|candidate| is_nominally_issued_by(&certificate, candidate))
             };
             chain.push(certificate);
         }
@@ -101,7 +102,7 @@ impl Issuer {
     }
 
     /// Checks that all CAs of the chain are valid by the system's clock.
-    pub(super) fn check_dates(&self) -> Result<(), CredentialsError> {
+    pub(super) fn check_validity_periods(&self) -> Result<(), CredentialsError> {
         for ca in self.chain.iter().filter_map(|der| parse_certificate(der)) {
             let validity = ca.validity();
             if !validity.is_valid() {
@@ -128,7 +129,8 @@ impl Issuer {
         let cas: Vec<X509Certificate<'_>> =
             self.chain.iter().filter_map(|der| parse_certificate(der)).collect();
         let issuing_ca = cas.first().ok_or(rcgen::Error::CouldNotParseCertificate)?;
-        let (signer, algorithm) = signer_of(&self.key).ok_or(rcgen::Error::CouldNotParseKeyPair)?;
+        let (signer, algorithm) =
+            signer_and_algorithm(&self.key).ok_or(rcgen::Error::CouldNotParseKeyPair)?;
         for ca in &cas {
             params.not_after = params.not_after.min(ca.validity().not_after.to_datetime());
         }
@@ -157,7 +159,7 @@ impl Issuer {
             usages.push(KeyUsage::server_auth());
         }
         for usage in usages {
-            verify(&leaf_chain, trust_anchor, usage).map_err(|error| {
+            verify_chain(&leaf_chain, trust_anchor, usage).map_err(|error| {
                 // Keep only the name of the error, because its details are raw bytes.
                 let error_name: String = error.to_string().chars().take_while(char::is_ascii_alphanumeric).collect();
                 CredentialsError::Authority(format!(
@@ -171,7 +173,7 @@ impl Issuer {
 }
 
 /// Verifies a chain at the instant at which its leaf expires, so that the result does not depend on a clock.
-fn verify(
+fn verify_chain(
     chain: &[CertificateDer<'_>],
     trust_anchor: &CertificateDer<'_>,
     usage: KeyUsage,
@@ -198,7 +200,7 @@ fn verify(
 }
 
 /// Returns a signer for the first algorithm that suits the key, with that algorithm.
-fn signer_of(key: &PrivateKeyDer<'_>) -> Option<(Box<dyn Signer>, &'static SignatureAlgorithm)> {
+fn signer_and_algorithm(key: &PrivateKeyDer<'_>) -> Option<(Box<dyn Signer>, &'static SignatureAlgorithm)> {
     let signing_key = crypto_provider().key_provider.load_private_key(key.clone_key()).ok()?;
     for (scheme, algorithm) in ALGORITHMS.iter().chain(EXTRA_ALGORITHMS) {
         if let Some(signer) = signing_key.choose_scheme(&[*scheme]) {

@@ -28,7 +28,7 @@ pub(in crate::quic) type Secret = [u8; 20];
 pub struct JoinToken {
     pub(crate) cluster: ClusterName,
     /// Pins the cluster's certificate authority (CA), so that the joining node can authenticate the cluster.
-    pub(crate) authority: AuthorityHash,
+    pub(crate) authority_hash: AuthorityHash,
     secret: Secret,
 }
 
@@ -38,15 +38,19 @@ pub struct JoinToken {
 pub struct MalformedToken;
 
 impl JoinToken {
-    pub(in crate::quic) fn new(cluster: ClusterName, authority: AuthorityHash, secret: Secret) -> JoinToken {
-        JoinToken { cluster, authority, secret }
+    pub(in crate::quic) fn new(
+        cluster: ClusterName,
+        authority_hash: AuthorityHash,
+        secret: Secret,
+    ) -> JoinToken {
+        JoinToken { cluster, authority_hash, secret }
     }
 
     #[cfg(any(test, feature = "config-base"))]
     pub(crate) fn generate(cluster: ClusterName, authority: AuthorityHash) -> std::io::Result<JoinToken> {
         let mut secret = Secret::default();
         getrandom::fill(&mut secret)?;
-        Ok(JoinToken { cluster, authority, secret })
+        Ok(JoinToken { cluster, authority_hash: authority, secret })
     }
 
     /// Returns the ID under which the cluster lists the token. The ID is not secret.
@@ -57,8 +61,8 @@ impl JoinToken {
 
     /// Returns whether `credentials` trust the CA that this token pins.
     #[cfg(feature = "config-base")]
-    pub(crate) fn is_trusted_by(&self, credentials: &super::credentials::Credentials) -> bool {
-        credentials.authorities.iter().any(|authority| authority_hash(authority) == Some(self.authority))
+    pub(crate) fn pins_authority_of(&self, credentials: &super::credentials::Credentials) -> bool {
+        credentials.authorities.iter().any(|authority| authority_hash(authority) == Some(self.authority_hash))
     }
 
     pub(crate) fn public_key(&self) -> PublicKey {
@@ -74,8 +78,12 @@ impl JoinToken {
 
 impl fmt::Display for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let text =
-            format!("{PREFIX}{}-{}-{}", self.cluster, hex::encode(self.authority), hex::encode(self.secret));
+        let text = format!(
+            "{PREFIX}{}-{}-{}",
+            self.cluster,
+            hex::encode(self.authority_hash),
+            hex::encode(self.secret)
+        );
         let text_hash = digest(&SHA256, text.as_bytes());
         let checksum = hex::encode(&text_hash.as_ref()[..CHECKSUM_BYTES]);
         write!(f, "{text}{checksum}")
@@ -115,8 +123,8 @@ fn find_token(text: &str) -> Option<JoinToken> {
     let (cluster_text, authority_hex) = cluster_and_authority.rsplit_once('-')?;
     let token = JoinToken {
         cluster: cluster_text.parse().ok()?,
-        authority: decode_hex_prefix(authority_hex)?,
-        secret: decode_hex_prefix(secret_and_checksum)?,
+        authority_hash: decode_leading_bytes(authority_hex)?,
+        secret: decode_leading_bytes(secret_and_checksum)?,
     };
     // Formatting recomputes the checksum, which the decoding of the secret has ignored.
     let has_valid_checksum = token.to_string() == token_text;
@@ -124,7 +132,7 @@ fn find_token(text: &str) -> Option<JoinToken> {
 }
 
 /// Decodes hexadecimal text, and returns its first `N` bytes.
-fn decode_hex_prefix<const N: usize>(text: &str) -> Option<[u8; N]> {
+fn decode_leading_bytes<const N: usize>(text: &str) -> Option<[u8; N]> {
     hex::decode(text).ok()?.first_chunk().copied()
 }
 
@@ -142,7 +150,8 @@ mod tests {
 
     #[test]
     fn token_parser_ignores_whitespace_and_rejects_corruption() {
-        let token = JoinToken { cluster: "eu-prod".parse().unwrap(), authority: [1; 20], secret: [0xab; 20] };
+        let token =
+            JoinToken { cluster: "eu-prod".parse().unwrap(), authority_hash: [1; 20], secret: [0xab; 20] };
         let text = token.to_string();
         assert_eq!(format!(" {}\r\n{}\n", &text[..50], &text[50..]).parse(), Ok(token.clone()));
         for saved in [format!("TOKEN='{text}'"), format!("  join a:1 --token {text}\n  run\n")] {

@@ -139,7 +139,7 @@ proptest! {
         let mut membership = group(&[1, 2, 3]);
         let storage = MemStorage::new_with_conf_state(membership.to_raft());
         let config = Config { id: 1, ..Config::default() };
-        let mut raw = RawNode::new(&config, storage, &super::super::logger::bridge()).unwrap();
+        let mut raw = RawNode::new(&config, storage, &super::super::logger::tracing_logger()).unwrap();
         for (number, change) in (1..).zip(&changes) {
             let decoded = Change::decode(&change.encode());
             prop_assert_eq!(decoded.as_ref(), Some(change));

@@ -25,12 +25,12 @@ const PART_BYTES: usize = 1024 * 1024;
 ///
 /// [`BackupError::Database`] if the database cannot be read, or the node could not recover from it.
 pub fn verify_database(durable: &Durable, machine: &mut dyn StateMachine) -> Result<u64, BackupError> {
-    let Some(database) = open(durable, Some(machine))? else { return Ok(0) };
+    let Some(database) = open_if_on_disk(durable, Some(machine))? else { return Ok(0) };
     Ok(database.measure_rows().map_err(DatabaseError::from)?)
 }
 
 /// Restores the node's snapshot into `machine`, and returns its checked database. Returns `None` for a state in memory.
-pub(super) fn open(
+pub(super) fn open_if_on_disk(
     durable: &Durable,
     machine: Option<&mut dyn StateMachine>,
 ) -> Result<Option<DatabaseHandle>, BackupError> {

@@ -96,7 +96,7 @@ impl OnGap {
         }
         if gap.end.is_some()
             && let Some(last_gap) = gaps.last_mut()
-            && last_gap.is_followed_by(&gap)
+            && last_gap.ends_at_start_of(&gap)
         {
             last_gap.end = gap.end;
         } else {
@@ -123,7 +123,7 @@ pub struct Gap {
 }
 
 impl Gap {
-    fn is_followed_by(&self, next: &Gap) -> bool {
+    fn ends_at_start_of(&self, next: &Gap) -> bool {
         self.partition == next.partition && self.end == next.first
     }
 

@@ -43,12 +43,12 @@ const BUFFER_BYTES: usize = 1024 * 1024;
 ///
 /// The same as for [`back_up_to`].
 pub fn write_file(storage: &mut impl Storage, owner: &Owner, path: &Path) -> Result<Contents, BackupError> {
-    let (folder, name) = lock_output(path)?;
+    let (folder, name) = lock_backup_path(path)?;
     back_up_to(storage, owner, &folder, name)
 }
 
 /// Locks `path` for a new backup, and returns its directory, which holds the lock, and its file name.
-pub(crate) fn lock_output(path: &Path) -> Result<(SystemFolder, &str), BackupError> {
+pub(crate) fn lock_backup_path(path: &Path) -> Result<(SystemFolder, &str), BackupError> {
     let invalid_name_error = || io::Error::from(io::ErrorKind::InvalidFilename);
     let name = path.file_name().and_then(OsStr::to_str).ok_or_else(invalid_name_error)?;
     let directory = path.parent().ok_or_else(invalid_name_error)?;
@@ -123,7 +123,7 @@ impl BackupFile {
     ///
     /// [`BackupError`] if `path` already exists or another backup is writing it, or if the file cannot be created.
     pub fn create(path: &Path) -> Result<BackupFile, BackupError> {
-        let (folder, name) = lock_output(path)?;
+        let (folder, name) = lock_backup_path(path)?;
         BackupFile::create_in(folder, name)
     }
 }

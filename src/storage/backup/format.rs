@@ -36,7 +36,7 @@ const MAGIC: [u8; 8] = *b"rivvenbk";
 /// Version of the first backup format, which every release can restore.
 pub const BACKUP_FORMAT: u32 = 1;
 /// Approximate size of a [`BackupFrame::Part`], in bytes.
-const PART_BYTES: usize = 1024 * 1024;
+const PART_BYTES_TARGET: usize = 1024 * 1024;
 /// Approximate memory for a change without its records, in bytes.
 const CHANGE_OVERHEAD_BYTES: usize = 128;
 /// Maximum size of a frame, in bytes. A larger value means that the file is damaged.
@@ -106,9 +106,9 @@ pub(crate) enum BackupFrame {
 
 /// Writes the frames of a backup, and collects changes into parts.
 pub(crate) struct Writer<W> {
-    pub(crate) out: W,
+    pub(crate) output: W,
     /// Checksum of the last frame, which seeds that of the next.
-    checksum: u64,
+    last_checksum: u64,
     /// The changes for the next `Part` frame.
     pending_changes: Vec<Change>,
     /// Approximate size of `pending_changes`.
@@ -125,8 +125,8 @@ impl<W: Write> Writer<W> {
         output.write_all(&MAGIC)?;
         output.write_all(&format.number().to_le_bytes())?;
         Ok(Writer {
-            out: output,
-            checksum: format.checksum_seed(),
+            output,
+            last_checksum: format.checksum_seed(),
             pending_changes: Vec::new(),
             pending_bytes: 0,
             part_count: 0,
@@ -135,11 +135,11 @@ impl<W: Write> Writer<W> {
     }
 
     pub(crate) fn write_change(&mut self, change: Change) -> io::Result<()> {
-        let record_bytes = appended_bytes(&change);
+        let record_bytes = appended_record_bytes(&change);
         self.record_bytes += to_u64(record_bytes);
         self.pending_bytes += record_bytes + CHANGE_OVERHEAD_BYTES;
         self.pending_changes.push(change);
-        if self.pending_bytes >= PART_BYTES {
+        if self.pending_bytes >= PART_BYTES_TARGET {
             self.flush_part()?;
         }
         Ok(())
@@ -149,18 +149,18 @@ impl<W: Write> Writer<W> {
     pub(crate) fn write_frame(&mut self, frame: &BackupFrame) -> io::Result<()> {
         self.flush_part()?;
         let encoded_frame = codec::encode(frame);
-        self.checksum = xxh3_64_with_seed(&encoded_frame, self.checksum);
+        self.last_checksum = xxh3_64_with_seed(&encoded_frame, self.last_checksum);
         let length = to_u64(encoded_frame.len());
-        self.out.write_all(&length.to_le_bytes())?;
-        self.out.write_all(&self.checksum.to_le_bytes())?;
-        self.out.write_all(&encoded_frame)
+        self.output.write_all(&length.to_le_bytes())?;
+        self.output.write_all(&self.last_checksum.to_le_bytes())?;
+        self.output.write_all(&encoded_frame)
     }
 
     pub(crate) fn finish(&mut self) -> io::Result<()> {
         // The count must include the last part.
         self.flush_part()?;
         self.write_frame(&BackupFrame::End(self.part_count))?;
-        self.out.flush()
+        self.output.flush()
     }
 
     fn flush_part(&mut self) -> io::Result<()> {
@@ -176,7 +176,7 @@ impl<W: Write> Writer<W> {
 }
 
 /// Returns the size of the records that a change appends, in bytes.
-pub(super) fn appended_bytes(change: &Change) -> usize {
+pub(super) fn appended_record_bytes(change: &Change) -> usize {
     if let What::Append(batch) = &change.what { batch.records.len() } else { 0 }
 }
 
@@ -184,7 +184,7 @@ pub(super) fn appended_bytes(change: &Change) -> usize {
 pub(super) struct Reader<R> {
     input: R,
     /// Checksum of the last frame, which seeds that of the next.
-    checksum: u64,
+    last_checksum: u64,
     pub(super) format: Format,
 }
 
@@ -204,7 +204,7 @@ impl<R: Read> Reader<R> {
             4 => Format { is_interleaved: true, has_database: true },
             found => return Err(BackupError::Format { found }),
         };
-        Ok(Reader { input, checksum: format.checksum_seed(), format })
+        Ok(Reader { input, last_checksum: format.checksum_seed(), format })
     }
 
     /// Reads the head. In the backup of a cluster, it is completed with the snapshot and the entries that precede it.
@@ -251,8 +251,8 @@ impl<R: Read> Reader<R> {
         if to_u64(read_length) != length {
             return Err(BackupError::Damaged("it is truncated".to_owned()));
         }
-        self.checksum = xxh3_64_with_seed(&encoded_frame, self.checksum);
-        if self.checksum != u64::from_le_bytes(checksum_field) {
+        self.last_checksum = xxh3_64_with_seed(&encoded_frame, self.last_checksum);
+        if self.last_checksum != u64::from_le_bytes(checksum_field) {
             return Err(BackupError::Damaged("the checksum of a piece does not match".to_owned()));
         }
         codec::decode_state(&encoded_frame).map_err(|error| BackupError::Damaged(error.to_string()))

@@ -35,7 +35,7 @@ pub use self::files::{
 };
 #[cfg(feature = "config-base")]
 pub(crate) use self::files::{
-    abandon_restore, begin_restore, discard_store_for_restore, has_node_data, lock_output,
+    abandon_restore, begin_restore, discard_store_for_restore, has_node_data, lock_backup_path,
 };
 pub use self::format::BACKUP_FORMAT;
 pub use self::online::OnlineBackupError;

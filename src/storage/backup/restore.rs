@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::io::Read;
 
 use super::error::{BackupError, Gap};
-use super::format::{BackupFrame, DecodedHead, Head, Reader, appended_bytes};
+use super::format::{BackupFrame, DecodedHead, Head, Reader, appended_record_bytes};
 use super::summary::Contents;
 use crate::application::state_machine::stored::{DatabaseHandle, STATE_IN_MEMORY_ERROR};
 use crate::application::state_machine::{RestoreError, Rules, StateMachine, Stored};
@@ -110,7 +110,7 @@ impl<R: Read> Backup<R> {
     /// Returns the address at which the other members reached the restored node, if the backup has it.
     #[must_use]
     pub fn address(&self) -> Option<PeerName> {
-        self.durable().address_of(self.owner.node)
+        self.durable_state().address_of(self.owner.node)
     }
 
     /// Checks that the state machine with which the node will start can load the backup, and sets its database, if it has one.
@@ -127,7 +127,7 @@ impl<R: Read> Backup<R> {
         self.check_database()?;
         let is_state_in_memory = !self.reader.format.has_database;
         self.imported_snapshot =
-            self.durable().load_into(machine, is_state_in_memory).map_err(unloadable_error)?;
+            self.durable_state().load_into(machine, is_state_in_memory).map_err(unloadable_error)?;
         Ok(self)
     }
 
@@ -159,7 +159,7 @@ impl<R: Read> Backup<R> {
     /// Returns the addresses of all members in the backup.
     #[cfg(feature = "config-base")]
     pub(crate) fn member_addresses(&self) -> Result<Vec<PeerName>, StartError> {
-        self.durable().addresses_of(&self.survivor()?.members)
+        self.durable_state().addresses_of(&self.survivor()?.members)
     }
 
     /// Reads the whole backup, and checks its checksums.
@@ -184,14 +184,14 @@ impl<R: Read> Backup<R> {
             return Err(BackupError::NeedsDatabase);
         }
         let Some(supported_rules) = &self.unchecked_rules else { return Ok(()) };
-        let cluster_state = self.durable().cluster_state()?;
+        let cluster_state = self.durable_state().cluster_state()?;
         if let Some(active_rules) = cluster_state.rules() {
             supported_rules.check(active_rules).map_err(unloadable_error)?;
         }
         // A later version of the state machine may move its state into a database. So a backup without a database is wrong only
         // if the latest version is already active.
         let latest_version = *supported_rules.versions().end();
-        if !has_database && cluster_state.version() >= latest_version {
+        if !has_database && cluster_state.active_version() >= latest_version {
             return Err(unloadable_error(RestoreError(STATE_IN_MEMORY_ERROR.to_owned())));
         }
         Ok(())
@@ -230,7 +230,7 @@ impl<R: Read> Backup<R> {
     /// Plans the forced recovery. `copies` says which partitions the backup of a cluster has; it is `None` for a node's backup.
     fn forced_recovery_with(&self, copies: Option<Copies>) -> Result<ForcedRecovery, StartError> {
         let source_node = self.head.owner.node;
-        let mut recovery = self.durable().survive_from(
+        let mut recovery = self.durable_state().plan_forced_recovery(
             source_node,
             self.owner.node,
             self.wall_clock,
@@ -241,13 +241,13 @@ impl<R: Read> Backup<R> {
             recovery = recovery.with_import(imported_snapshot);
         }
         if let Some(copies) = &copies {
-            recovery = recovery.with_copies(copies);
+            recovery = recovery.with_restored_copies(copies);
         }
         Ok(recovery)
     }
 
     /// Returns the durable state in the head of the backup, which has no partition logs.
-    fn durable(&self) -> Durable {
+    fn durable_state(&self) -> Durable {
         let Head { snapshot, entries, hard_state, standing: formation_state, .. } = self.head.clone();
         Durable {
             standing: formation_state,
@@ -266,7 +266,8 @@ impl<R: Read> Backup<R> {
         }
         let Some(cluster) = source_state.cluster() else { return Ok(source_state.clone()) };
         // The token identifies a node's disk. It must match the metadata, or the node's replicas would count as lost.
-        let token = self.durable().metadata()?.node(self.owner.node).map(|node_record| node_record.token);
+        let token =
+            self.durable_state().metadata()?.node(self.owner.node).map(|node_record| node_record.token);
         Ok(FormationState::Joined { cluster: cluster.clone(), token: token.unwrap_or_default() })
     }
 
@@ -291,7 +292,7 @@ impl<R: Read> Backup<R> {
             database.reset_and_import()?;
         }
         let mut restorer = database.map(|database| database.restorer());
-        let durable = self.durable();
+        let durable = self.durable_state();
         let import_database_part = |part: &[u8]| {
             let restorer = restorer.as_mut().ok_or(BackupError::NeedsDatabase)?;
             restorer.restore_part(part, |index| Ok(durable.version_at(index)?))?;
@@ -307,7 +308,7 @@ impl<R: Read> Backup<R> {
         }
         let formation_state = self.formation_state()?;
         // The parts of the logs have used the write IDs from 1 to their count.
-        let id = WriteId::new(logs.part_count + 1);
+        let id = WriteId::new(logs.log_part_count + 1);
         storage.write(&WriteBatch { id, standing: Some(formation_state), ..batch })?;
         Ok(Contents {
             owner: self.owner,
@@ -323,12 +324,13 @@ impl<R: Read> Backup<R> {
         mut write_batch: impl FnMut(&WriteBatch) -> Result<(), BackupError>,
         mut import_database_part: impl FnMut(&[u8]) -> Result<(), BackupError>,
     ) -> Result<RestoredLogs, BackupError> {
-        let cluster_metadata = if self.is_cluster_backup { Some(self.durable().metadata()?) } else { None };
+        let cluster_metadata =
+            if self.is_cluster_backup { Some(self.durable_state().metadata()?) } else { None };
         let mut logs = RestoredLogs::default();
         loop {
             match (self.reader.read_frame()?, &cluster_metadata) {
                 (BackupFrame::Part(changes), _) => {
-                    let batch = logs.add_part(changes, cluster_metadata.as_ref())?;
+                    let batch = logs.add_log_part(changes, cluster_metadata.as_ref())?;
                     write_batch(&batch)?;
                 }
                 (BackupFrame::Database(part), _) => import_database_part(&part)?,
@@ -339,7 +341,8 @@ impl<R: Read> Backup<R> {
                 }
                 // The backup of a cluster must have a `Copied` frame, and no other backup may.
                 (BackupFrame::End(part_count), _)
-                    if part_count == logs.part_count && logs.copies.is_some() == self.is_cluster_backup =>
+                    if part_count == logs.log_part_count
+                        && logs.copies.is_some() == self.is_cluster_backup =>
                 {
                     return Ok(logs);
                 }
@@ -371,7 +374,7 @@ struct RestoredLogs {
     /// The offset after the last record of each log.
     log_ends: SortedMap<PartitionId, Offset>,
     /// Number of [`BackupFrame::Part`] frames. Each becomes one write batch.
-    part_count: u64,
+    log_part_count: u64,
     record_bytes: u64,
     /// The records that the backup of a cluster could not copy.
     gaps: Vec<Gap>,
@@ -381,7 +384,7 @@ struct RestoredLogs {
 
 impl RestoredLogs {
     /// Accounts for the changes of a `Part` frame, and returns the batch that writes them.
-    fn add_part(
+    fn add_log_part(
         &mut self,
         mut changes: Vec<Change>,
         cluster_metadata: Option<&Metadata>,
@@ -393,10 +396,10 @@ impl RestoredLogs {
         move_restart_to_first_batch(&mut changes);
         for change in &changes {
             self.advance_log_end(change)?;
-            self.record_bytes += to_u64(appended_bytes(change));
+            self.record_bytes += to_u64(appended_record_bytes(change));
         }
-        self.part_count += 1;
-        Ok(WriteBatch { id: WriteId::new(self.part_count), logs: changes, ..WriteBatch::default() })
+        self.log_part_count += 1;
+        Ok(WriteBatch { id: WriteId::new(self.log_part_count), logs: changes, ..WriteBatch::default() })
     }
 
     /// Updates the end of the log that a change belongs to, and fails unless the change continues that log.
@@ -474,7 +477,7 @@ mod tests {
     fn backup_of_a_state_in_memory_is_rejected_unless_a_later_version_can_add_the_database() {
         let mut cluster = Cluster::form(vec![KeyValue::default()]);
         let durable = cluster.disk(1).durable.clone();
-        let version = durable.cluster_state().unwrap().version();
+        let version = durable.cluster_state().unwrap().active_version();
         let Durable { standing, snapshot, entries, hard_state, .. } = durable;
         let owner = Owner { cluster: "test".parse().unwrap(), node: id(1) };
         let head = Head { owner, snapshot: snapshot.unwrap(), entries, hard_state, standing };
@@ -483,7 +486,7 @@ mod tests {
         writer.write_frame(&BackupFrame::Head(Box::new(head))).unwrap();
         let check = |latest| {
             let unchecked = Some(Rules::new(KeyValue::NAME, 1..=latest));
-            Backup { unchecked_rules: unchecked, ..Backup::read(writer.out.as_slice()).unwrap() }
+            Backup { unchecked_rules: unchecked, ..Backup::read(writer.output.as_slice()).unwrap() }
                 .check_database()
         };
         assert!(check(version).unwrap_err().to_string().contains(STATE_IN_MEMORY_ERROR));

@@ -55,7 +55,7 @@ pub fn back_up_with(
     }
     // This fails unless a correct node with this ID could have written the state.
     durable.check(owner.node)?;
-    let database_handle = database::open(&durable, state_machine)?;
+    let database_handle = database::open_if_on_disk(&durable, state_machine)?;
     // The metadata only supplies names for the report, so the backup proceeds even if it cannot be decoded.
     let metadata = durable.metadata().unwrap_or_default();
     let Durable { standing, snapshot, entries, hard_state, logs, .. } = durable;

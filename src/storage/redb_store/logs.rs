@@ -35,7 +35,7 @@ type BoundsTable<'a> = redb::Table<'a, LogKey, &'static [u8]>;
 type BatchTable<'a> = redb::Table<'a, BatchKey, &'static [u8]>;
 
 impl RedbStorage {
-    pub(super) fn create_log_tables(&self, transaction: &WriteTransaction) -> Result<(), StorageError> {
+    pub(super) fn create_partition_tables(&self, transaction: &WriteTransaction) -> Result<(), StorageError> {
         // Opening a table for writing creates it.
         transaction.open_table(LOG_BOUNDS).map_err(|error| self.storage_error(error))?;
         transaction.open_table(BATCHES).map_err(|error| self.storage_error(error))?;
@@ -43,7 +43,10 @@ impl RedbStorage {
     }
 
     /// Reads the bounds and the batch headers of all logs. The `()` stands for the records, which stay on disk.
-    pub(super) fn read_logs(&self, transaction: &ReadTransaction) -> Result<Logs<()>, StorageError> {
+    pub(super) fn read_partition_logs(
+        &self,
+        transaction: &ReadTransaction,
+    ) -> Result<Logs<()>, StorageError> {
         let bounds_table = transaction.open_table(LOG_BOUNDS).map_err(|error| self.storage_error(error))?;
         let batch_table = transaction.open_table(BATCHES).map_err(|error| self.storage_error(error))?;
         let mut logs = Logs::default();
@@ -68,7 +71,7 @@ impl RedbStorage {
             let has_missing_batches = !log.is_whole();
             if has_missing_batches {
                 return Err(damage_error(
-                    &self.place,
+                    &self.store_name,
                     &describe_log(partition),
                     "some of its batches are missing",
                 ));
@@ -77,7 +80,7 @@ impl RedbStorage {
         Ok(logs)
     }
 
-    pub(super) fn apply_log_changes(
+    pub(super) fn apply_partition_changes(
         &self,
         transaction: &WriteTransaction,
         changes: &[Change],
@@ -256,7 +259,7 @@ impl RedbStorage {
     /// Replaces damaged batches by their `copies` from another replica.
     ///
     /// Declines, and changes nothing, if a copy does not line up with a stored batch.
-    pub(super) fn repair(
+    pub(super) fn repair_batches(
         &self,
         partition: PartitionId,
         copies: &[Batch],
@@ -305,7 +308,7 @@ impl RedbStorage {
         let bounds_table = transaction.open_table(LOG_BOUNDS).map_err(|error| self.storage_error(error))?;
         match self.read_bounds(&bounds_table, partition)? {
             Some(bounds) => Ok(bounds.end),
-            None => Err(damage_error(&self.place, &describe_log(partition), "it is missing")),
+            None => Err(damage_error(&self.store_name, &describe_log(partition), "it is missing")),
         }
     }
 
@@ -329,7 +332,7 @@ impl RedbStorage {
         let batch: Batch = self.decode_value(&description, &batch_key_bytes(key), encoded)?;
         if batch.first != Offset::new(first_offset) {
             return Err(damage_error(
-                &self.place,
+                &self.store_name,
                 &description,
                 &format!("it holds the batch at {}", batch.first),
             ));

@@ -45,7 +45,7 @@ use crate::partition::upkeep::{Upkeep, UpkeepResult};
 use crate::raft::{Entry, Membership, Position, Snapshot};
 
 /// Format that this build writes and reads.
-const FORMAT: u32 = 5;
+const FORMAT_VERSION: u32 = 5;
 /// Maximum size of redb's cache, in bytes. The Raft log is in memory anyway, so little is needed.
 const CACHE_BYTES: usize = 8 * 1024 * 1024;
 
@@ -53,7 +53,7 @@ const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
 const RAFT_LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
 const SNAPSHOTS: TableDefinition<'_, PartKey, &[u8]> = TableDefinition::new("snapshots");
 /// Size of one part of a snapshot's state, in bytes.
-const PART_BYTES: usize = 256 * 1024;
+const SNAPSHOT_PART_BYTES: usize = 256 * 1024;
 
 /// Describes the current snapshot, whose state is in [`SNAPSHOTS`].
 #[derive(serde::Deserialize, serde::Serialize)]
@@ -90,7 +90,7 @@ fn part_keys_of(position: Position) -> core::ops::RangeInclusive<PartKey> {
 pub struct RedbStorage {
     database: PanicSafeDatabase,
     /// The name of the store in errors, which is usually its path.
-    place: String,
+    store_name: String,
 }
 
 /// A database that closes without a panic, even if its file is damaged. It is `None` only while it is dropped.
@@ -198,7 +198,7 @@ impl RedbStorage {
             }
             Err(error) => return Err(StorageError::Open { place: store_name, reason: error.to_string() }),
         };
-        let mut store = RedbStorage { database: PanicSafeDatabase(Some(database)), place: store_name };
+        let mut store = RedbStorage { database: PanicSafeDatabase(Some(database)), store_name };
         store.check_pages()?;
         store.catch_panic(|| store.initialize_or_check_owner(owner))?;
         Ok(store)
@@ -209,7 +209,7 @@ impl RedbStorage {
     /// redb itself does so only after a crash. A damaged page can look like a table with fewer rows, which
     /// the checksums of the values would not reveal.
     fn check_pages(&mut self) -> Result<(), StorageError> {
-        let RedbStorage { database, place: store_name } = self;
+        let RedbStorage { database, store_name } = self;
         let Ok(result) = catch_unwind(AssertUnwindSafe(|| database.check_integrity())) else {
             return Err(panic_error(store_name));
         };
@@ -232,21 +232,26 @@ impl RedbStorage {
             // Opening a table for writing creates it.
             transaction.open_table(RAFT_LOG).map_err(|error| self.storage_error(error))?;
             transaction.open_table(SNAPSHOTS).map_err(|error| self.storage_error(error))?;
-            self.create_log_tables(&transaction)?;
+            self.create_partition_tables(&transaction)?;
             match self.read_meta::<u32>(&meta, "format")? {
                 None => {
-                    self.put_meta(&mut meta, "format", &FORMAT)?;
+                    self.put_meta(&mut meta, "format", &FORMAT_VERSION)?;
                     self.put_meta(&mut meta, "owner", owner)?;
                 }
-                Some(FORMAT) => {}
+                Some(FORMAT_VERSION) => {}
                 Some(found) => {
-                    return Err(StorageError::Format { place: self.place.clone(), found, supported: FORMAT });
+                    return Err(StorageError::Format {
+                        place: self.store_name.clone(),
+                        found,
+                        supported: FORMAT_VERSION,
+                    });
                 }
             }
             let stored_owner: Option<Owner> = self.read_meta(&meta, "owner")?;
-            let found = stored_owner.ok_or_else(|| damage_error(&self.place, "owner", "it is missing"))?;
+            let found =
+                stored_owner.ok_or_else(|| damage_error(&self.store_name, "owner", "it is missing"))?;
             if found != *owner {
-                let place = self.place.clone();
+                let place = self.store_name.clone();
                 let expected = owner.clone();
                 return Err(StorageError::OtherOwner { place, found, expected });
             }
@@ -265,7 +270,11 @@ impl RedbStorage {
             let name = format!("log entry {}", key.value());
             let entry: Entry = self.decode_value(&name, &key.value().to_le_bytes(), value.value())?;
             if entry.at.index != LogIndex::new(key.value()) {
-                return Err(damage_error(&self.place, &name, &format!("it holds entry {}", entry.at.index)));
+                return Err(damage_error(
+                    &self.store_name,
+                    &name,
+                    &format!("it holds entry {}", entry.at.index),
+                ));
             }
             entries.push(entry);
         }
@@ -279,7 +288,7 @@ impl RedbStorage {
             snapshot,
             entries,
             hard_state: self.read_meta(&meta, "hard state")?.unwrap_or_default(),
-            logs: self.read_logs(&transaction)?,
+            logs: self.read_partition_logs(&transaction)?,
         })
     }
 
@@ -299,7 +308,7 @@ impl RedbStorage {
         let transaction = self.begin_write()?;
         self.write_meta(&transaction, batch)?;
         self.write_entries(&transaction, batch)?;
-        self.apply_log_changes(&transaction, &batch.logs)?;
+        self.apply_partition_changes(&transaction, &batch.logs)?;
         transaction.commit().map_err(|error| self.storage_error(error))
     }
 
@@ -389,7 +398,7 @@ impl RedbStorage {
         snapshot: &Snapshot,
     ) -> Result<(), StorageError> {
         let position = snapshot.at;
-        let mut parts: Vec<&[u8]> = snapshot.state.chunks(PART_BYTES).collect();
+        let mut parts: Vec<&[u8]> = snapshot.state.chunks(SNAPSHOT_PART_BYTES).collect();
         if parts.is_empty() {
             // A snapshot counts as saved only if it has a part.
             parts.push(&[]);
@@ -449,7 +458,7 @@ impl RedbStorage {
                 actual_header.length, actual_header.checksum, stored_header.length, stored_header.checksum
             );
             return Err(damage_error(
-                &self.place,
+                &self.store_name,
                 &format!("the snapshot at {}", stored_header.at.index),
                 &reason,
             ));
@@ -485,24 +494,24 @@ impl RedbStorage {
         encoded: &[u8],
     ) -> Result<T, StorageError> {
         let Some((stored_checksum, body)) = encoded.split_first_chunk::<{ size_of::<u64>() }>() else {
-            return Err(damage_error(&self.place, name, "it is shorter than its checksum"));
+            return Err(damage_error(&self.store_name, name, "it is shorter than its checksum"));
         };
         let stored_checksum = u64::from_le_bytes(*stored_checksum);
         let actual_checksum = checksum(key, body);
         if actual_checksum != stored_checksum {
             let reason = format!("its checksum is {actual_checksum:016x}, not {stored_checksum:016x}");
-            return Err(damage_error(&self.place, name, &reason));
+            return Err(damage_error(&self.store_name, name, &reason));
         }
-        codec::decode(body).map_err(|error| damage_error(&self.place, name, &error.to_string()))
+        codec::decode(body).map_err(|error| damage_error(&self.store_name, name, &error.to_string()))
     }
 
     fn storage_error(&self, error: impl Into<redb::Error>) -> StorageError {
-        StorageError::Failed { place: self.place.clone(), reason: error.into().to_string() }
+        StorageError::Failed { place: self.store_name.clone(), reason: error.into().to_string() }
     }
 
     /// Runs `work`, and returns an error if redb panics because the structure of the file is damaged.
     fn catch_panic<T>(&self, work: impl FnOnce() -> Result<T, StorageError>) -> Result<T, StorageError> {
-        catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err(panic_error(&self.place)))
+        catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err(panic_error(&self.store_name)))
     }
 }
 
@@ -523,7 +532,9 @@ impl Storage for RedbStorage {
         match task {
             // This store supports neither background verification nor measuring its free space.
             Upkeep::Scrub | Upkeep::Measure { .. } => Ok(UpkeepResult::Declined),
-            Upkeep::Repair { partition, batches } => self.catch_panic(|| self.repair(*partition, batches)),
+            Upkeep::Repair { partition, batches } => {
+                self.catch_panic(|| self.repair_batches(*partition, batches))
+            }
         }
     }
 

@@ -38,7 +38,7 @@ pub(super) const INTERVAL_SEGMENTS_MIN: u64 = 2;
 /// The log must grow by this multiple of a checkpoint's size before the next one, which bounds the write amplification.
 const SEGMENT_BYTES_PER_CHECKPOINT_BYTE: u64 = 8;
 /// Maximum number of checkpoint intervals that one job replays, because closing the store waits for the job.
-const INTERVALS_PER_JOB: u64 = 16;
+const INTERVALS_PER_JOB_MAX: u64 = 16;
 
 /// Reads the checkpoint, if it belongs to a log that consists of the segments `segment_numbers`.
 pub(super) fn load(folder: &dyn DynFolder, owner_hash: u64, segment_numbers: &[u64]) -> Option<Replay> {
@@ -123,7 +123,7 @@ fn advance(
         if replayed_count >= to_usize(segments_max) && replay.knows_last_record() {
             break;
         }
-        if expected_segment.is_gap() {
+        if expected_segment.is_replaced_by_gap() {
             let Ok(Some(gap)) = Gap::load(folder, number, owner_hash) else { return None };
             replay.apply_gap(number, &gap);
             continue;
@@ -150,11 +150,11 @@ fn advance(
 pub(super) struct Checkpointer {
     folder: Box<dyn DynFolder>,
     /// Receives the result of the running job, if there is one.
-    job_result: Option<JobResultReceiver>,
+    running_job: Option<JobResultReceiver>,
     /// Number of the segment that was the current one when the last job began.
-    last_job_segment: u64,
+    segment_at_last_job: u64,
     /// Length of the last checkpoint that a job has saved, or 0 before the first one.
-    checkpoint_bytes: u64,
+    last_checkpoint_bytes: u64,
 }
 
 /// Receives the length of the checkpoint that a job has saved, or `None` if it has saved none.
@@ -162,40 +162,45 @@ type JobResultReceiver = mpsc::Receiver<Option<u64>>;
 
 impl Checkpointer {
     pub(super) fn new(folder: Box<dyn DynFolder>, current_segment: u64) -> Checkpointer {
-        Checkpointer { folder, job_result: None, last_job_segment: current_segment, checkpoint_bytes: 0 }
+        Checkpointer {
+            folder,
+            running_job: None,
+            segment_at_last_job: current_segment,
+            last_checkpoint_bytes: 0,
+        }
     }
 
     /// Starts a job if the previous job has ended, and enough segments were filled since it began.
     pub(super) fn start_if_due(&mut self, owner_hash: u64, full_segments: &[SegmentInfo]) {
-        if let Some(running_job) = &self.job_result {
+        if let Some(running_job) = &self.running_job {
             match running_job.try_recv() {
                 Err(TryRecvError::Empty) => return,
-                Ok(Some(checkpoint_bytes)) => self.checkpoint_bytes = checkpoint_bytes,
+                Ok(Some(checkpoint_bytes)) => self.last_checkpoint_bytes = checkpoint_bytes,
                 // The job has saved no checkpoint, or could not be started.
                 Ok(None) | Err(TryRecvError::Disconnected) => {}
             }
         }
-        self.job_result = None;
+        self.running_job = None;
         let Some(last_segment) = full_segments.last() else { return };
         // A checkpoint cannot end with a gap.
-        if last_segment.is_gap() {
+        if last_segment.is_replaced_by_gap() {
             return;
         }
-        let interval_bytes = self.checkpoint_bytes * SEGMENT_BYTES_PER_CHECKPOINT_BYTE;
+        let interval_bytes = self.last_checkpoint_bytes * SEGMENT_BYTES_PER_CHECKPOINT_BYTE;
         let segment_bytes = last_segment.length;
         let interval_segments = (interval_bytes / segment_bytes).max(INTERVAL_SEGMENTS_MIN);
         let current_segment = last_segment.number + 1;
-        if current_segment < self.last_job_segment + interval_segments {
+        if current_segment < self.segment_at_last_job + interval_segments {
             return;
         }
         let (sender, receiver) = mpsc::channel();
-        self.job_result = Some(receiver);
-        self.last_job_segment = current_segment;
-        let segments_max = interval_segments * INTERVALS_PER_JOB;
+        self.running_job = Some(receiver);
+        self.segment_at_last_job = current_segment;
+        let segments_max = interval_segments * INTERVALS_PER_JOB_MAX;
         // The job runs on another thread, with its own handle to the directory.
-        let folder = self.folder.share();
+        let folder = self.folder.clone_handle();
         let full_segments = full_segments.to_vec();
-        self.folder.run(Box::new(move || {
+        self.folder.run_in_background(Box::new(move || {
             let checkpoint_bytes = advance(&*folder, owner_hash, &full_segments, segments_max);
             // The handle keeps the directory locked, so it is dropped before the job reports its end.
             drop(folder);
@@ -207,7 +212,7 @@ impl Checkpointer {
 /// Waits for the running job, which holds the lock of the directory, so that the store can be opened again at once.
 impl Drop for Checkpointer {
     fn drop(&mut self) {
-        if let Some(running_job) = self.job_result.take() {
+        if let Some(running_job) = self.running_job.take() {
             self.folder.wait_for_jobs();
             let _ = running_job.recv();
         }

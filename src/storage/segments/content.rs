@@ -48,7 +48,7 @@ pub(super) struct Correction {
 #[derive(Clone, Copy)]
 struct PreviousRecord {
     /// Offset after the record.
-    end: u64,
+    end_offset: u64,
     header: RecordHeader,
 }
 
@@ -71,28 +71,28 @@ pub(super) struct DecodedRecord {
     /// The decoded head.
     pub(super) record: Record<'static>,
     /// Number of the segment that contains the record.
-    segment: u64,
+    segment_number: u64,
     /// Offset of the record's first payload in that segment.
     payloads_offset: u64,
     /// Total length of its payloads.
     pub(super) payload_bytes: u64,
     /// Offsets of the damaged payloads in the segment, in ascending order.
-    pub(super) damaged_payloads: Vec<u64>,
+    pub(super) damaged_payload_offsets: Vec<u64>,
     /// Whether the head is known to be intact, from the checksum of the whole record or from its seal.
-    pub(super) is_confirmed: bool,
+    pub(super) is_head_verified: bool,
 }
 
 impl DecodedRecord {
     /// Returns its changes of partition logs.
     pub(super) fn changes(&self) -> impl Iterator<Item = LocatedChange<'_>> {
-        logs::locate(self.record.logs(), self.segment, self.payloads_offset)
+        logs::locate_payloads(self.record.log_changes(), self.segment_number, self.payloads_offset)
     }
 
     /// Returns whether a batch of this record has no usable payload: it is damaged, or the batch is an empty placeholder.
     pub(super) fn lacks_payload_of(&self, batch: &Entry<PayloadLocation>) -> bool {
         let payload: PayloadLocation = batch.records;
         let is_placeholder = batch.length == 0;
-        is_placeholder || self.damaged_payloads.binary_search(&payload.offset).is_ok()
+        is_placeholder || self.damaged_payload_offsets.binary_search(&payload.offset).is_ok()
     }
 }
 
@@ -120,7 +120,7 @@ impl SegmentError {
             SegmentError::Io(error) => StorageError::Failed { place, reason: error.to_string() },
             SegmentError::OtherOwner => StorageError::Foreign { place },
             SegmentError::Header(HeaderError::Format(found_version)) => {
-                StorageError::Format { place, found: found_version, supported: super::record::FORMAT }
+                StorageError::Format { place, found: found_version, supported: super::record::FORMAT_VERSION }
             }
             SegmentError::Header(HeaderError::Torn) => {
                 let reason = "its header is invalid".to_owned();
@@ -212,15 +212,15 @@ impl LoadedSegment {
     }
 
     /// Rebuilds the invalid header at `offset`, if it is the first one or follows the previous record, and its body is intact.
-    fn rebuild_header(&mut self, offset: u64) -> Option<RecordHeader> {
+    fn rebuild_record_header(&mut self, offset: u64) -> Option<RecordHeader> {
         let bytes = self.bytes.get(to_usize(offset)..)?;
-        let damaged_header = RecordHeader::decode_unchecked(bytes)?;
+        let damaged_header = RecordHeader::decode_with_any_length(bytes)?;
         let after_header = &bytes[RECORD_HEADER_BYTES..];
         let links = self.possible_links(offset, damaged_header)?;
 
         // The stored length may be damaged, so the length of the body is computed from its head.
         let (record, head_bytes): (Record<'_>, usize) = codec::decode_prefix(after_header).ok()?;
-        let payload_bytes = to_usize(logs::payload_bytes(record.logs()));
+        let payload_bytes = to_usize(logs::payload_bytes(record.log_changes()));
         let body_bytes = head_bytes.checked_add(payload_bytes)?;
         let body = after_header.get(..body_bytes)?;
 
@@ -246,7 +246,7 @@ impl LoadedSegment {
 
     /// Returns the links that the damaged header at `offset` may have had, or `None` if no record is known to begin there.
     fn possible_links(&self, offset: u64, damaged_header: RecordHeader) -> Option<Vec<ChainLink>> {
-        if let Some(PreviousRecord { end: end_offset, header }) = self.previous_record
+        if let Some(PreviousRecord { end_offset, header }) = self.previous_record
             && end_offset == offset
         {
             return Some(vec![ChainLink { serial: header.serial + 1, previous_checksum: header.checksum }]);
@@ -261,8 +261,8 @@ impl LoadedSegment {
             for mask in 1..=u8::MAX {
                 let mut bytes = damaged_header.encode();
                 bytes[position] ^= mask;
-                if let Some(header) = RecordHeader::decode_unchecked(&bytes)
-                    && self.segment_header.is_valid_header(offset, header)
+                if let Some(header) = RecordHeader::decode_with_any_length(&bytes)
+                    && self.segment_header.is_valid_record_header(offset, header)
                 {
                     links.push(ChainLink::of(header));
                 }
@@ -279,10 +279,10 @@ impl LoadedSegment {
 
     /// Returns the header of the record at `offset`, if the whole record is valid or can be corrected.
     pub(super) fn verify_or_correct_record(&mut self, offset: u64) -> Option<RecordHeader> {
-        let header = self.intact_record_header(offset).or_else(|| self.rebuild_header(offset))?;
+        let header = self.intact_record_header(offset).or_else(|| self.rebuild_record_header(offset))?;
         self.previous_record =
-            Some(PreviousRecord { end: offset + padded_record_bytes(header.body_length), header });
-        if self.segment_header.is_valid_body(offset, header, self.body(offset, header)) {
+            Some(PreviousRecord { end_offset: offset + padded_record_bytes(header.body_length), header });
+        if self.segment_header.is_valid_record_body(offset, header, self.body(offset, header)) {
             return Some(header);
         }
         let is_corrected = self.correct_flipped_bit(offset, header);
@@ -292,7 +292,7 @@ impl LoadedSegment {
     /// Returns the header at `offset` if it is valid, whatever the state of its body.
     pub(super) fn intact_record_header(&self, offset: u64) -> Option<RecordHeader> {
         let header = RecordHeader::decode(self.bytes.get(to_usize(offset)..)?)?;
-        self.segment_header.is_valid_header(offset, header).then_some(header)
+        self.segment_header.is_valid_record_header(offset, header).then_some(header)
     }
 
     /// Decodes the invalid record at `offset`, if a damaged payload explains why it is invalid.
@@ -305,20 +305,20 @@ impl LoadedSegment {
     ///   follow that field and be damaged unnoticed, so the caller must not use them.
     pub(super) fn decode_invalid_record(&self, offset: u64) -> Option<DecodedRecord> {
         let header = self.intact_record_header(offset)?;
-        let decoded = self.decode(offset, header).ok()?;
+        let decoded = self.decode_record(offset, header).ok()?;
         let mut damaged_payload_offsets = Vec::new();
-        for payload in decoded.changes().filter_map(|change| change.payload()) {
+        for payload in decoded.changes().filter_map(|change| change.payload_location()) {
             // `is_sound` verifies the payload's own checksum. The empty payload of a placeholder has none.
-            if payload.length > 0 && !records::is_sound(&self.bytes[payload.range()]) {
+            if payload.length > 0 && !records::is_sound(&self.bytes[payload.byte_range()]) {
                 damaged_payload_offsets.push(payload.offset);
             }
         }
-        if logs::has_seal(decoded.record.logs()) {
+        if logs::has_seal(decoded.record.log_changes()) {
             let head = &self.bytes[to_usize(offset) + RECORD_HEADER_BYTES..to_usize(decoded.payloads_offset)];
             if !logs::has_valid_seal(head, header.serial) {
                 return None;
             }
-            return Some(DecodedRecord { damaged_payloads: damaged_payload_offsets, ..decoded });
+            return Some(DecodedRecord { damaged_payload_offsets, ..decoded });
         }
         // `What::Committed` sets the high watermark.
         let changes_without_watermarks = decoded
@@ -332,17 +332,13 @@ impl LoadedSegment {
         };
         let is_first_payload_intact = first_damaged_offset > decoded.payloads_offset;
         let is_plausible = is_first_payload_intact || ends_with_batch_length;
-        is_plausible.then_some(DecodedRecord {
-            damaged_payloads: damaged_payload_offsets,
-            is_confirmed: false,
-            ..decoded
-        })
+        is_plausible.then_some(DecodedRecord { damaged_payload_offsets, is_head_verified: false, ..decoded })
     }
 
     /// Decodes the record at `offset` if it is valid, or if only its payloads may be damaged.
     pub(super) fn decode_allowing_damaged_payloads(&mut self, offset: u64) -> Option<DecodedRecord> {
         match self.verify_or_correct_record(offset) {
-            Some(header) => self.decode(offset, header).ok(),
+            Some(header) => self.decode_record(offset, header).ok(),
             None => self.decode_invalid_record(offset),
         }
     }
@@ -351,11 +347,15 @@ impl LoadedSegment {
         &self.bytes[to_usize(offset) + RECORD_HEADER_BYTES..][..header.body_length]
     }
 
-    pub(super) fn decode(&self, offset: u64, header: RecordHeader) -> Result<DecodedRecord, SegmentError> {
+    pub(super) fn decode_record(
+        &self,
+        offset: u64,
+        header: RecordHeader,
+    ) -> Result<DecodedRecord, SegmentError> {
         let (record, head_bytes): (Record<'_>, usize) = codec::decode_prefix(self.body(offset, header))
             .map_err(|error| SegmentError::Damaged(error.to_string()))?;
         let payload_bytes = to_u64(header.body_length - head_bytes);
-        if payload_bytes != logs::payload_bytes(record.logs()) {
+        if payload_bytes != logs::payload_bytes(record.log_changes()) {
             let reason =
                 format!("a record has {payload_bytes} bytes of payload, which is not the expected length");
             return Err(SegmentError::Damaged(reason));
@@ -365,11 +365,11 @@ impl LoadedSegment {
         Ok(DecodedRecord {
             header,
             record,
-            segment: segment_number,
+            segment_number,
             payloads_offset,
             payload_bytes,
-            damaged_payloads: Vec::new(),
-            is_confirmed: true,
+            damaged_payload_offsets: Vec::new(),
+            is_head_verified: true,
         })
     }
 
@@ -383,11 +383,13 @@ impl LoadedSegment {
         let mask = 1 << (bit_in_body % 8);
         self.bytes[byte_offset] ^= mask;
         let confirms_correction = |change: LocatedChange<'_>| {
-            let Some(payload) = change.payload() else { return false };
-            payload.range().contains(&byte_offset) && records::is_sound(&self.bytes[payload.range()])
+            let Some(payload) = change.payload_location() else { return false };
+            payload.byte_range().contains(&byte_offset)
+                && records::is_sound(&self.bytes[payload.byte_range()])
         };
-        let is_confirmed =
-            self.decode(offset, header).is_ok_and(|decoded| decoded.changes().any(confirms_correction));
+        let is_confirmed = self
+            .decode_record(offset, header)
+            .is_ok_and(|decoded| decoded.changes().any(confirms_correction));
         if !is_confirmed {
             // No payload confirms the correction, so it is undone.
             self.bytes[byte_offset] ^= mask;
@@ -414,7 +416,7 @@ impl LoadedSegment {
         let mut first_hole_offset = None;
         while offset < end_offset {
             if let Some(decoded) = self.decode_allowing_damaged_payloads(offset)
-                && decoded.is_confirmed
+                && decoded.is_head_verified
             {
                 offset += padded_record_bytes(decoded.header.body_length);
                 visit(decoded, &self.bytes);
@@ -437,7 +439,7 @@ pub(super) fn read_first_record(
 ) -> Option<DecodedRecord> {
     let mut segment = LoadedSegment::load_with_bad_blocks_zeroed(folder, segment_number, owner_hash).ok()?;
     let header = segment.verify_or_correct_record(SEGMENT_HEADER_BYTES)?;
-    segment.decode(SEGMENT_HEADER_BYTES, header).ok()
+    segment.decode_record(SEGMENT_HEADER_BYTES, header).ok()
 }
 
 /// Returns whether a valid record with a serial number above `last_serial` lies at `start_offset` or later, even at a wrong place.
@@ -458,7 +460,7 @@ pub(super) fn has_later_record(segment: &LoadedSegment, start_offset: u64, last_
         let is_possible_offset =
             original_offset < segment_length && original_offset.is_multiple_of(ALIGNMENT);
         let body = &bytes[RECORD_HEADER_BYTES..][..header.body_length];
-        is_possible_offset && segment.segment_header.is_valid_body(original_offset, header, body)
+        is_possible_offset && segment.segment_header.is_valid_record_body(original_offset, header, body)
     };
     // A misdirected write over the first record can begin in the padding of the segment's header, so that is searched too.
     let is_at_first_record = start_offset == SEGMENT_HEADER_BYTES;

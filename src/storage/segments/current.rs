@@ -30,7 +30,7 @@ pub(super) struct CurrentSegment {
     /// Checksum of the log's last record.
     pub(super) last_checksum: u32,
     /// Highest index of a Raft entry in the segment, or 0 if it has none.
-    pub(super) highest_index: u64,
+    pub(super) highest_raft_index: u64,
 }
 
 /// The size and contents of a segment, without its file handle.
@@ -53,7 +53,7 @@ impl SegmentInfo {
         SegmentInfo { number, length: 0, written_bytes: 0, end: 0, highest_index }
     }
 
-    pub(super) fn is_gap(&self) -> bool {
+    pub(super) fn is_replaced_by_gap(&self) -> bool {
         self.length == 0
     }
 }
@@ -74,8 +74,8 @@ impl CurrentSegment {
             Some(spare) => (folder.open(&spare.name)?, spare.name.as_str(), spare.length),
             None => {
                 // No file was preallocated, so the caller's write batch waits while one is created.
-                let file = create_zeroed(folder, CreationMode::Now, new_file_length)?;
-                (file, CreationMode::Now.temporary_name(), new_file_length)
+                let file = create_zeroed(folder, CreationMode::Blocking, new_file_length)?;
+                (file, CreationMode::Blocking.temporary_name(), new_file_length)
             }
         };
         file.write(0, &header.encode())?;
@@ -90,12 +90,12 @@ impl CurrentSegment {
             end: SEGMENT_HEADER_BYTES,
             last_serial,
             last_checksum,
-            highest_index: 0,
+            highest_raft_index: 0,
         })
     }
 
     /// Returns whether a crash has left this segment without its state record. The state must then be read from earlier segments.
-    pub(super) fn lacks_state(&self) -> bool {
+    pub(super) fn lacks_state_record(&self) -> bool {
         let is_segment_empty = self.end == SEGMENT_HEADER_BYTES;
         let has_earlier_records = self.last_serial > 0;
         is_segment_empty && has_earlier_records
@@ -110,7 +110,7 @@ impl CurrentSegment {
     }
 
     /// Appends the state record in `buffer`, and syncs the file.
-    pub(super) fn write_state(&mut self, buffer: &mut Vec<u8>) -> io::Result<()> {
+    pub(super) fn write_state_record(&mut self, buffer: &mut Vec<u8>) -> io::Result<()> {
         self.write_record(buffer)?;
         self.records_start = self.end;
         self.file.sync()
@@ -138,7 +138,7 @@ impl CurrentSegment {
 
     /// Describes this segment with the records that it has now.
     pub(super) fn info(&self) -> SegmentInfo {
-        let CurrentSegment { length, end, highest_index, .. } = *self;
+        let CurrentSegment { length, end, highest_raft_index: highest_index, .. } = *self;
         SegmentInfo {
             number: self.header.number,
             length,
@@ -153,11 +153,11 @@ impl CurrentSegment {
 #[derive(Debug, Default)]
 pub(super) struct MoveProgress {
     /// Number of the segment that is being emptied, or that was emptied last.
-    pub(super) segment: u64,
+    pub(super) segment_number: u64,
     /// The partitions that may still have batches in the segment.
-    pub(super) pending: VecDeque<PendingPartition>,
+    pub(super) pending_partitions: VecDeque<PendingPartition>,
     /// Whether the move has found records that the disk has lost.
-    pub(super) is_damaged: bool,
+    pub(super) has_lost_records: bool,
 }
 
 /// A partition whose batches are still to be moved.
@@ -170,11 +170,11 @@ pub(super) struct PendingPartition {
 
 impl MoveProgress {
     pub(super) fn is_idle(&self) -> bool {
-        self.pending.is_empty()
+        self.pending_partitions.is_empty()
     }
 
     /// Returns whether the latest move was out of this segment, and has found lost records in it.
-    pub(super) fn has_found_damage(&self, segment_number: u64) -> bool {
-        self.is_damaged && self.segment == segment_number
+    pub(super) fn has_lost_records_in(&self, segment_number: u64) -> bool {
+        self.has_lost_records && self.segment_number == segment_number
     }
 }

@@ -17,13 +17,13 @@ pub(crate) trait DynFolder: Send {
     fn sync_name(&self) -> io::Result<()>;
     fn write_synced(&self, file: &mut BoxedFile, offset: u64, bytes: &[u8]) -> io::Result<()>;
     /// Runs a job in the background.
-    fn run(&self, job: Box<dyn FnOnce() + Send>);
+    fn run_in_background(&self, job: Box<dyn FnOnce() + Send>);
     fn wait_for_jobs(&self);
     fn free_bytes(&self) -> Option<u64>;
     /// Returns the path of the directory, for error messages.
     fn place(&self) -> String;
     /// Clones the handle to the directory.
-    fn share(&self) -> Box<dyn DynFolder>;
+    fn clone_handle(&self) -> Box<dyn DynFolder>;
 }
 
 /// An open file of a [`DynFolder`].
@@ -71,7 +71,7 @@ impl<F: Folder> DynFolder for F {
         Folder::write_synced(self, concrete_file, offset, bytes)
     }
 
-    fn run(&self, job: Box<dyn FnOnce() + Send>) {
+    fn run_in_background(&self, job: Box<dyn FnOnce() + Send>) {
         Folder::run(self, job);
     }
 
@@ -87,7 +87,7 @@ impl<F: Folder> DynFolder for F {
         Folder::place(self)
     }
 
-    fn share(&self) -> Box<dyn DynFolder> {
+    fn clone_handle(&self) -> Box<dyn DynFolder> {
         Box::new(Folder::share(self))
     }
 }

@@ -21,7 +21,7 @@ pub(crate) fn has_unused_store(folder: &dyn DynFolder) -> bool {
             load_first_segment(folder).is_some_and(has_at_most_founding_record)
         }
         // This is the temporary name of a new segment, so a crash has interrupted the creation of the first one.
-        [name] => name == CreationMode::Now.temporary_name(),
+        [name] => name == CreationMode::Blocking.temporary_name(),
         _ => false,
     }
 }

@@ -19,10 +19,10 @@ impl SegmentLog {
     /// Stops at the first segment that is still needed, and starts to move its live batches if possible.
     pub(super) fn replace_segments_with_holes(&mut self) -> io::Result<()> {
         // A replay needs a state record after each gap, and a crash may have left the current segment without one.
-        if self.current.lacks_state() {
+        if self.current.lacks_state_record() {
             return Ok(());
         }
-        while self.mover.is_idle()
+        while self.move_progress.is_idle()
             && let Some(segment_number) = self.scrub.next_to_replace()
         {
             let must_wait_for_snapshot = self.has_uncompacted_entries_up_to(segment_number);
@@ -30,9 +30,9 @@ impl SegmentLog {
             if must_wait_for_snapshot || is_current_segment {
                 break;
             }
-            if self.index.is_in_use(segment_number) {
+            if self.index.has_live_data(segment_number) {
                 // The moved batches must not use up the spare files that are reserved for a full disk.
-                let has_space = self.try_ensure_next_file()?;
+                let has_space = self.try_ensure_next_segment_file()?;
                 if has_space {
                     self.start_moving(segment_number);
                 }
@@ -52,7 +52,7 @@ impl SegmentLog {
 
     /// Returns whether the segments up to `segment_number`, inclusive, have Raft entries that no snapshot covers.
     pub(super) fn has_uncompacted_entries_up_to(&self, segment_number: u64) -> bool {
-        let segments = self.full_segments.iter().copied().chain([self.current.info()]);
+        let segments = self.closed_segments.iter().copied().chain([self.current.info()]);
         segments
             .take_while(|segment| segment.number <= segment_number)
             .any(|segment| segment.highest_index > self.state.snapshot_index())
@@ -86,7 +86,7 @@ impl SegmentLog {
 
     /// Saves a gap for one of the closed segments, and marks that segment as replaced.
     fn write_gap(&mut self, segment_number: u64) -> io::Result<()> {
-        let list_position = self.full_segments.partition_point(|segment| segment.number < segment_number);
+        let list_position = self.closed_segments.partition_point(|segment| segment.number < segment_number);
         // For each partition, the offset after its last live batch in the earlier segments.
         let mut live_ends = SortedMap::new();
         for (partition, extent) in self.index.all_extents() {
@@ -98,18 +98,18 @@ impl SegmentLog {
         let gap = Gap {
             // A byte offset that a replay verifies. 0 means that the previous segment was released, so there is none.
             previous_end: self.segment_info(segment_number - 1).map_or(0, |previous| previous.end),
-            highest_index: self.full_segments[list_position].highest_index,
+            highest_index: self.closed_segments[list_position].highest_index,
             live_ends,
         };
         gap.save(&*self.folder, segment_number, self.owner_hash)?;
-        self.full_segments[list_position] = SegmentInfo::gap(segment_number, gap.highest_index);
+        self.closed_segments[list_position] = SegmentInfo::gap(segment_number, gap.highest_index);
         Ok(())
     }
 
     /// Removes the file of a damaged segment instead of recycling it, or quarantines it if it has records that were not repaired.
     pub(super) fn discard_damaged_segment(&mut self, segment_number: u64) -> io::Result<()> {
         self.forget_segment(segment_number);
-        let result = if self.mover.has_found_damage(segment_number) {
+        let result = if self.move_progress.has_lost_records_in(segment_number) {
             quarantine(&*self.folder, segment_number)
         } else {
             self.folder.remove(&segment_name(segment_number))

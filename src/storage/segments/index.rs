@@ -66,7 +66,7 @@ struct LiveData {
 #[derive(Debug, Eq, PartialEq)]
 pub(super) struct LiveBytes {
     /// Live bytes in the oldest segments, up to and including `last_segment`.
-    pub(super) in_prefix: u64,
+    pub(super) up_to_last_segment: u64,
     /// Live bytes in all segments.
     pub(super) total: u64,
 }
@@ -89,7 +89,7 @@ impl LogExtent {
     }
 
     /// Returns the intersection with `first..end`. Its size in bytes is estimated from its share of the records.
-    fn slice(&self, first: Offset, end: Offset) -> LogExtent {
+    fn intersection(&self, first: Offset, end: Offset) -> LogExtent {
         let first = self.first.max(first);
         let end = self.end.min(end);
         let kept_records = u128::from(end.value().saturating_sub(first.value()));
@@ -120,7 +120,7 @@ impl Index {
         log.start = start;
         log.end = end;
         log.high_watermark = high_watermark;
-        log.drop_extents_outside_range(&mut self.live);
+        log.clip_extents_to_bounds(&mut self.live);
     }
 
     /// Returns whether the segments from `first_segment` on contain every record of every log.
@@ -169,7 +169,7 @@ impl Index {
     }
 
     /// Returns whether a batch begins at the end of its log, in an epoch that is not older than that of the log's last batch.
-    pub(super) fn is_continued_by(&self, partition: PartitionId, batch: &Entry<PayloadLocation>) -> bool {
+    pub(super) fn can_append(&self, partition: PartitionId, batch: &Entry<PayloadLocation>) -> bool {
         let Some(log) = self.logs.get(&partition) else {
             // A new log begins at offset 0.
             return batch.first == Offset::new(0);
@@ -179,7 +179,7 @@ impl Index {
     }
 
     /// Returns the bounds of all logs.
-    pub(super) fn log_bounds(&self) -> Vec<LogBounds> {
+    pub(super) fn all_log_bounds(&self) -> Vec<LogBounds> {
         let bounds_of = |(partition, log): (&PartitionId, &IndexedLog)| LogBounds {
             partition: *partition,
             start: log.start,
@@ -190,7 +190,11 @@ impl Index {
     }
 
     /// Returns the extents of a log that end after the offset `from`. An unknown log has none.
-    pub(super) fn extents(&self, partition: PartitionId, from: Offset) -> impl Iterator<Item = LogExtent> {
+    pub(super) fn extents_from(
+        &self,
+        partition: PartitionId,
+        from: Offset,
+    ) -> impl Iterator<Item = LogExtent> {
         let log = self.logs.get(&partition);
         log.into_iter().flat_map(move |log| {
             let extent_index = log.extents.partition_point(|extent| extent.end <= from);
@@ -258,11 +262,11 @@ impl Index {
             // During a replay, the batch may come from a segment that was released. The prefix and the suffix are then empty.
             Some(_) | None => new_extent,
         };
-        let prefix = old_extent.slice(old_extent.first, first_live_offset);
+        let prefix = old_extent.intersection(old_extent.first, first_live_offset);
         // The suffix gets the remaining bytes instead of an estimate, because the size of the moved batch is known.
         let suffix = LogExtent {
             bytes: old_extent.bytes.saturating_sub(prefix.bytes + new_extent.bytes),
-            ..old_extent.slice(new_extent.end, old_extent.end)
+            ..old_extent.intersection(new_extent.end, old_extent.end)
         };
         let mut insert_index = extent_index;
         for part in [prefix, new_extent, suffix].into_iter().filter(|part| !part.is_empty()) {
@@ -306,13 +310,13 @@ impl Index {
                 let Some(log) = logs.get_mut(&partition) else { return };
                 log.end = log.end.min(*end).max(log.start);
                 log.high_watermark = log.high_watermark.min(log.end);
-                log.drop_extents_outside_range(live);
+                log.clip_extents_to_bounds(live);
             }
             What::Trim(start) => {
                 let Some(log) = logs.get_mut(&partition) else { return };
                 log.start = log.start.max(*start);
                 log.end = log.end.max(log.start);
-                log.drop_extents_outside_range(live);
+                log.clip_extents_to_bounds(live);
             }
             What::Committed(high_watermark) => {
                 if let Some(log) = logs.get_mut(&partition) {
@@ -323,7 +327,7 @@ impl Index {
     }
 
     /// Returns whether `segment` contains a part of any log.
-    pub(super) fn is_in_use(&self, segment: u64) -> bool {
+    pub(super) fn has_live_data(&self, segment: u64) -> bool {
         self.live.contains_key(&segment)
     }
 
@@ -337,7 +341,7 @@ impl Index {
             self.live.range(..=last_segment).map(|(_, live_data)| live_data.bytes).sum();
         let after_last_segment: u64 =
             self.live.range(last_segment + 1..).map(|(_, live_data)| live_data.bytes).sum();
-        LiveBytes { in_prefix: up_to_last_segment, total: up_to_last_segment + after_last_segment }
+        LiveBytes { up_to_last_segment, total: up_to_last_segment + after_last_segment }
     }
 
     pub(super) fn total_live_bytes(&self) -> u64 {
@@ -347,13 +351,13 @@ impl Index {
 
 impl IndexedLog {
     /// Removes or shortens the extents that reach before the start or beyond the end of the log.
-    fn drop_extents_outside_range(&mut self, live: &mut SortedMap<u64, LiveData>) {
+    fn clip_extents_to_bounds(&mut self, live: &mut SortedMap<u64, LiveData>) {
         let start = self.start;
         let end = self.end;
         let exceeds_bounds = |extent: &mut LogExtent| extent.first < start || end < extent.end;
         while let Some(first_extent) = self.extents.pop_front_if(exceeds_bounds) {
             subtract_from_live_data(live, &first_extent);
-            let remainder = first_extent.slice(start, end);
+            let remainder = first_extent.intersection(start, end);
             if !remainder.is_empty() {
                 add_to_live_data(live, &remainder);
                 self.extents.push_front(remainder);
@@ -362,7 +366,7 @@ impl IndexedLog {
         }
         while let Some(last_extent) = self.extents.pop_back_if(exceeds_bounds) {
             subtract_from_live_data(live, &last_extent);
-            let remainder = last_extent.slice(start, end);
+            let remainder = last_extent.intersection(start, end);
             if !remainder.is_empty() {
                 add_to_live_data(live, &remainder);
                 self.extents.push_back(remainder);
@@ -415,7 +419,7 @@ mod tests {
     }
 
     fn extents(index: &Index) -> Vec<(u64, u64, u64)> {
-        let all = index.extents(LOG, Offset::new(0));
+        let all = index.extents_from(LOG, Offset::new(0));
         all.map(|part| (part.first.value(), part.end.value(), part.segment)).collect()
     }
 
@@ -441,11 +445,14 @@ mod tests {
         index.relocate(LOG, &batch(480, 3));
         assert_eq!(extents(&index), [(485, 490, 3), (490, 500, 1), (500, 1000, 2)]);
         index.relocate(LOG, &batch(490, 3));
-        assert!(!index.is_in_use(1));
+        assert!(!index.has_live_data(1));
         assert!(index.is_consistent());
         index.apply_other_change(LOG, &What::Truncate(Offset::new(495)));
-        assert_eq!((extents(&index), index.is_in_use(2)), (vec![(485, 495, 3)], false));
+        assert_eq!((extents(&index), index.has_live_data(2)), (vec![(485, 495, 3)], false));
         index.apply_other_change(LOG, &What::Remove);
-        assert_eq!((index.is_in_use(3), index.live_bytes(9)), (false, LiveBytes { in_prefix: 0, total: 0 }));
+        assert_eq!(
+            (index.has_live_data(3), index.live_bytes(9)),
+            (false, LiveBytes { up_to_last_segment: 0, total: 0 })
+        );
     }
 }

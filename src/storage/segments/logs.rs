@@ -68,7 +68,7 @@ impl PayloadLocation {
     }
 
     /// Returns the byte range of the payload in its segment.
-    pub(super) fn range(&self) -> Range<usize> {
+    pub(super) fn byte_range(&self) -> Range<usize> {
         to_usize(self.offset)..to_usize(self.offset + u64::from(self.length))
     }
 }
@@ -264,13 +264,13 @@ impl LocatedChange<'_> {
     }
 
     /// Returns the location of the payload that is appended or moved.
-    pub(super) fn payload(&self) -> Option<PayloadLocation> {
+    pub(super) fn payload_location(&self) -> Option<PayloadLocation> {
         self.batch().map(|(_, entry)| entry.records)
     }
 }
 
 /// Returns these changes, without the seal, with the locations of their payloads. These begin at `payloads_offset` in `segment`.
-pub(super) fn locate(
+pub(super) fn locate_payloads(
     changes: &[StoredChange],
     segment: u64,
     payloads_offset: u64,

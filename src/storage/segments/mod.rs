@@ -137,8 +137,8 @@ impl SegmentLog {
             logs: Cow::Borrowed(&log_writes.changes),
         });
         self.encode_into_buffer(&record);
-        let payloads_start_in_buffer = self.buffer.len();
-        log_writes.copy_payloads_to(&mut self.buffer);
+        let payloads_start_in_buffer = self.record_buffer.len();
+        log_writes.copy_payloads_to(&mut self.record_buffer);
         let has_snapshot = batch.snapshot.is_some() || batch.compact.is_some();
         if !batch.entries.is_empty() && !has_snapshot {
             // On a full disk, Raft entries must leave the end of the segment (the margin) for the next start.
@@ -148,15 +148,16 @@ impl SegmentLog {
         if has_seal {
             // The seal covers the serial number, which is known only now, because a state record may have taken one.
             let serial = self.current.last_serial + 1;
-            logs::write_seal(&mut self.buffer[RECORD_HEADER_BYTES..payloads_start_in_buffer], serial);
+            logs::write_seal(&mut self.record_buffer[RECORD_HEADER_BYTES..payloads_start_in_buffer], serial);
         }
         if let Some(last_entry) = batch.entries.last() {
-            self.current.highest_index = self.current.highest_index.max(last_entry.at.index.value());
+            self.current.highest_raft_index =
+                self.current.highest_raft_index.max(last_entry.at.index.value());
         }
         let payloads_offset = self.current.end + to_u64(payloads_start_in_buffer);
         self.write_and_sync()?;
 
-        self.is_last_batch_confirmed = false;
+        self.is_last_write_confirmed = false;
         self.index_changes(&log_writes, payloads_offset);
         if let Record::Batch(stored_batch) = &record {
             self.state.apply(stored_batch);
@@ -167,11 +168,11 @@ impl SegmentLog {
         let may_have_obsolete_segment =
             has_emptied_segment || has_snapshot || logs::may_delete_batches(&log_writes.changes);
         if has_written_state_record || may_have_obsolete_segment {
-            self.release_segments()?;
+            self.release_obsolete_segments()?;
         }
         // Without partition logs, a checkpoint saves no time.
         if has_written_state_record && self.index.has_logs() {
-            self.checkpointer.start_if_due(self.owner_hash, self.full_segments.make_contiguous());
+            self.checkpointer.start_if_due(self.owner_hash, self.closed_segments.make_contiguous());
         }
         self.preallocate_if_due();
         Ok(())
@@ -180,7 +181,8 @@ impl SegmentLog {
     /// Adds the changes that were just written to the index and the position cache. Their payloads begin at `payloads_offset`.
     fn index_changes(&mut self, log_writes: &LogWrites, payloads_offset: u64) {
         let mut payloads = log_writes.payloads().iter();
-        for change in logs::locate(&log_writes.changes, self.current.header.number, payloads_offset) {
+        for change in logs::locate_payloads(&log_writes.changes, self.current.header.number, payloads_offset)
+        {
             self.index.apply(&change);
             if let Some((partition, located_batch)) = change.batch() {
                 let payload = payloads.next().expect("each batch has a payload");
@@ -209,13 +211,13 @@ impl SegmentLog {
     /// a system call matters: in a burst of short records.
     fn write_and_sync(&mut self) -> io::Result<()> {
         // Only an idle store confirms its last batch with an empty record, so this write is then not part of a burst.
-        let follows_idle_time = self.is_last_batch_confirmed;
-        if follows_idle_time || self.buffer.len() > SHORT_RECORD_BYTES {
-            self.current.write_record(&mut self.buffer)?;
+        let follows_idle_time = self.is_last_write_confirmed;
+        if follows_idle_time || self.record_buffer.len() > SHORT_RECORD_BYTES {
+            self.current.write_record(&mut self.record_buffer)?;
             self.current.file.sync()?;
             return Ok(());
         }
-        self.current.write_record_with(&mut self.buffer, |file, offset, bytes| {
+        self.current.write_record_with(&mut self.record_buffer, |file, offset, bytes| {
             self.folder.write_synced(file, offset, bytes)
         })
     }
@@ -225,31 +227,31 @@ impl SegmentLog {
     /// The record in the buffer has `payload_count` partition batches. Returns whether a state record was written and synced.
     fn rotate_if_needed(&mut self, payload_count: usize) -> io::Result<bool> {
         // The state record is missing if the segment was created just before a crash.
-        let lacks_state = self.current.lacks_state();
+        let lacks_state = self.current.lacks_state_record();
         let record_length = self.buffered_record_length();
         let rotates_early = self.should_rotate_early(record_length, payload_count)?;
         if !lacks_state && !rotates_early && self.current.has_space_for(record_length) {
             return Ok(false);
         }
-        let batch_record = core::mem::take(&mut self.buffer);
-        self.state.logs = self.index.log_bounds();
+        let batch_record = core::mem::take(&mut self.record_buffer);
+        self.state.logs = self.index.all_log_bounds();
         self.encode_into_buffer(&Record::State(Cow::Owned(self.state.clone())));
         let state_record_length = self.buffered_record_length();
         if lacks_state {
             // This segment needs a state even if the batch goes to the next one: recovery treats an empty segment as damage,
             // unless it is the last. The write pads its buffer, so it gets a copy, and `rotate` can still use the original.
-            self.current.write_state(&mut self.buffer.clone())?;
+            self.current.write_state_record(&mut self.record_buffer.clone())?;
         }
         if rotates_early || !self.current.has_space_for(record_length) {
             self.rotate(state_record_length + record_length)?;
         }
-        self.buffer = batch_record;
+        self.record_buffer = batch_record;
         Ok(true)
     }
 
     /// Returns the length of the record in the buffer, with its header and its padding.
     fn buffered_record_length(&self) -> u64 {
-        let body_bytes = self.buffer.len() - RECORD_HEADER_BYTES;
+        let body_bytes = self.record_buffer.len() - RECORD_HEADER_BYTES;
         padded_record_bytes(body_bytes)
     }
 
@@ -262,7 +264,7 @@ impl SegmentLog {
         if self.scrub.has_holes(self.current.header.number) {
             return Ok(true);
         }
-        Ok(self.displaces_trailer(record_length, payload_count) && self.try_ensure_next_file()?)
+        Ok(self.displaces_trailer(record_length, payload_count) && self.try_ensure_next_segment_file()?)
     }
 
     /// Returns whether a record of `record_length` bytes fits into the current segment, but only in place of its trailer.
@@ -297,9 +299,9 @@ impl SegmentLog {
 
     /// Replaces the content of the buffer with a record, whose header is left empty.
     fn encode_into_buffer(&mut self, record: &Record<'_>) {
-        self.buffer.clear();
-        self.buffer.resize(RECORD_HEADER_BYTES, 0);
-        codec::encode_into(record, &mut self.buffer);
+        self.record_buffer.clear();
+        self.record_buffer.resize(RECORD_HEADER_BYTES, 0);
+        codec::encode_into(record, &mut self.record_buffer);
     }
 
     /// Begins the next segment with the state record in the buffer. The segment has space for at least `needed_bytes` of records.
@@ -326,11 +328,11 @@ impl SegmentLog {
             self.current.last_checksum,
         )?;
         let previous_segment = core::mem::replace(&mut self.current, next_segment);
-        self.full_segments.push_back(previous_segment.info());
+        self.closed_segments.push_back(previous_segment.info());
         // The permission to use the margin applied only to the previous segment.
         self.is_margin_reduced = false;
         self.position_cache.add_current(header.number, BatchPositions::default());
-        self.current.write_state(&mut self.buffer)
+        self.current.write_state_record(&mut self.record_buffer)
     }
 
     fn storage_error(&self, error: &io::Error) -> StorageError {
@@ -340,7 +342,7 @@ impl SegmentLog {
 
 impl Record<'_> {
     /// Returns its changes of partition logs.
-    fn logs(&self) -> &[StoredChange] {
+    fn log_changes(&self) -> &[StoredChange] {
         match self {
             Record::State(_) => &[],
             Record::Batch(stored_batch) => &stored_batch.logs,
@@ -408,7 +410,7 @@ impl Storage for SegmentLog {
         };
         // The scrub verifies the segment of a failed read next.
         if result.is_err()
-            && let Some(extent) = self.index.extents(read.partition, read.from).next()
+            && let Some(extent) = self.index.extents_from(read.partition, read.from).next()
         {
             self.scrub.mark_suspect(extent.segment);
         }
@@ -421,12 +423,12 @@ impl Storage for SegmentLog {
         visit: &mut dyn FnMut(PartitionId, Batch) -> bool,
     ) -> Result<(), StorageError> {
         // A sweep reads the batches of all partitions in one pass over the segments.
-        self.sweep(visit)
+        self.visit_all_batches(visit)
     }
 
     fn upkeep(&mut self, task: &Upkeep) -> Result<UpkeepResult, StorageError> {
         let result = match task {
-            Upkeep::Scrub => self.scrub_next().map(UpkeepResult::Scrubbed),
+            Upkeep::Scrub => self.scrub_step().map(UpkeepResult::Scrubbed),
             Upkeep::Repair { partition, batches } => self.repair(*partition, batches),
             Upkeep::Measure { logs: partitions } => self.measure(partitions).map(UpkeepResult::Measured),
         };
@@ -452,12 +454,12 @@ impl Storage for SegmentLog {
     }
 
     fn finish(&mut self) -> Result<(), StorageError> {
-        self.confirm_last_batch().map_err(|error| self.storage_error(&error))
+        self.confirm_last_write().map_err(|error| self.storage_error(&error))
     }
 
     fn detach_saver(&mut self) -> Option<Box<dyn SnapshotSaver>> {
         Some(Box::new(SnapshotFiles::new(
-            self.folder.share(),
+            self.folder.clone_handle(),
             Arc::clone(&self.snapshot_status),
             self.spares.clone(),
         )))

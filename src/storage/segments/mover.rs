@@ -28,7 +28,8 @@ impl SegmentLog {
             .partitions()
             .map(|partition| PendingPartition { partition, next_offset: Offset::new(0) })
             .collect();
-        self.mover = MoveProgress { segment, pending, is_damaged: false };
+        self.move_progress =
+            MoveProgress { segment_number: segment, pending_partitions: pending, has_lost_records: false };
     }
 
     /// Prepends the next batches of the segment that is being emptied to `log_writes`. Returns whether this finishes the move.
@@ -40,12 +41,13 @@ impl SegmentLog {
         // Half a segment keeps the write within a spare file. A full disk has no space for a larger file.
         let mut remaining_bytes = MOVED_BYTES_PER_WRITE.min(to_usize(self.segment_bytes / 2));
         while remaining_bytes > 0
-            && let Some(PendingPartition { partition, mut next_offset }) = self.mover.pending.pop_front()
+            && let Some(PendingPartition { partition, mut next_offset }) =
+                self.move_progress.pending_partitions.pop_front()
         {
             let extent = self
                 .index
-                .extents(partition, next_offset)
-                .find(|extent| extent.segment == self.mover.segment);
+                .extents_from(partition, next_offset)
+                .find(|extent| extent.segment == self.move_progress.segment_number);
             let Some(extent) = extent else {
                 // The partition has no more batches in the segment, so it is not queued again.
                 continue;
@@ -63,7 +65,7 @@ impl SegmentLog {
                     tracing::error!("{error}");
                     // A placeholder from an earlier move is unreadable too, but does not make this segment damaged.
                     if self.position_cache.has_damage(extent.segment) {
-                        self.mover.is_damaged = true;
+                        self.move_progress.has_lost_records = true;
                     }
                     vec![placeholder_batch(lost_offsets, extent.epoch)]
                 }
@@ -73,9 +75,9 @@ impl SegmentLog {
                 remaining_bytes = remaining_bytes.saturating_sub(batch.records.len());
                 moved_writes.push_moved(partition, batch);
             }
-            self.mover.pending.push_front(PendingPartition { partition, next_offset });
+            self.move_progress.pending_partitions.push_front(PendingPartition { partition, next_offset });
         }
         log_writes.prepend(moved_writes);
-        Ok(self.mover.is_idle())
+        Ok(self.move_progress.is_idle())
     }
 }

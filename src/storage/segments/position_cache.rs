@@ -183,7 +183,7 @@ pub(super) fn scan_segment(
         load_result = LoadedSegment::load_with_bad_blocks_zeroed(folder, segment.number, owner_hash);
     }
     let mut positions = match load_result {
-        Ok(loaded_segment) => scan_content(loaded_segment, segment.end),
+        Ok(loaded_segment) => scan_batch_positions(loaded_segment, segment.end),
         Err(SegmentError::Io(error)) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         // The file is missing or has an invalid header, so none of its batches can be found.
         Err(
@@ -202,14 +202,14 @@ pub(super) fn scan_segment(
 ///
 /// A batch with a damaged payload becomes a *placeholder*, which keeps only its header. A record that is damaged elsewhere is a
 /// *hole*, and yields no batches.
-pub(super) fn scan_content(mut loaded_segment: LoadedSegment, records_end: u64) -> BatchPositions {
+pub(super) fn scan_batch_positions(mut loaded_segment: LoadedSegment, records_end: u64) -> BatchPositions {
     let mut positions = BatchPositions::default();
     let first_hole = loaded_segment.scan(records_end, |decoded, file_bytes| {
-        positions.has_damage |= !decoded.damaged_payloads.is_empty();
+        positions.has_damage |= !decoded.damaged_payload_offsets.is_empty();
         for change in decoded.changes() {
             let Some((partition, entry)) = change.batch() else { continue };
             let length = if decoded.lacks_payload_of(entry) { PLACEHOLDER_LENGTH } else { entry.length };
-            let payload_range = entry.records.range();
+            let payload_range = entry.records.byte_range();
             let payload = file_bytes.get(payload_range).unwrap_or_default();
             positions.add_batch(partition, &Entry { length, ..entry.clone() }, payload);
         }

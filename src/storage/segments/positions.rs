@@ -99,7 +99,7 @@ impl BatchPositions {
                 // This block was written later, so it replaces the earlier blocks from its first offset on.
                 valid_end_offset = valid_end_offset.min(block.first);
             } else if from < block.end {
-                return block.unpack(extent.segment, from, valid_end_offset);
+                return block.decode_batches(extent.segment, from, valid_end_offset);
             }
         }
         Vec::new()
@@ -223,7 +223,7 @@ impl BatchPositions {
 
 impl Block {
     /// Returns the batches that have records at the offsets `from..end`. The last one is truncated at `end`.
-    fn unpack(&self, segment: u64, from: Offset, end: Offset) -> Vec<Entry<PayloadLocation>> {
+    fn decode_batches(&self, segment: u64, from: Offset, end: Offset) -> Vec<Entry<PayloadLocation>> {
         let mut next_offset = self.first;
         let mut rest = &self.encoded[..];
         let mut batches = Vec::new();

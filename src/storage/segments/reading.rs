@@ -20,7 +20,7 @@ use super::trailer;
 use crate::base::id::{Offset, PartitionId};
 use crate::base::knobs::Knob;
 use crate::base::primitives::to_usize;
-use crate::partition::log::{BATCHES_PER_READ, Entry, Read};
+use crate::partition::log::{BATCHES_PER_READ_MAX, Entry, Read};
 use crate::partition::records;
 use crate::partition::replica::io::Batch;
 
@@ -44,7 +44,7 @@ pub(super) enum ReadOutcome {
 impl SegmentLog {
     /// Reads batches, up to the first one that is damaged.
     pub(super) fn read_batches(&mut self, read: &Read) -> io::Result<ReadOutcome> {
-        let Some(extent) = self.index.extents(read.partition, read.from).next() else {
+        let Some(extent) = self.index.extents_from(read.partition, read.from).next() else {
             return Ok(ReadOutcome::Batches(Vec::new()));
         };
         // A read from before the first extent begins at that extent's first offset.
@@ -85,7 +85,7 @@ impl SegmentLog {
         for nearby_entries in groups {
             let mut payloads = self.read_payloads(nearby_entries)?;
             for entry in nearby_entries {
-                let payload = payloads.split_to(entry.records.range().len());
+                let payload = payloads.split_to(entry.records.byte_range().len());
                 // The fingerprint detects a stale payload with a valid checksum, which a recycled file may contain.
                 let is_intact =
                     records::is_sound(&payload) && Fingerprint::of(&payload) == entry.records.fingerprint;
@@ -107,13 +107,13 @@ impl SegmentLog {
         let mut remaining_bytes = read.bytes;
         let mut trailer_count = 0;
         loop {
-            let Some(extent) = self.index.extents(read.partition, next_offset).next() else {
+            let Some(extent) = self.index.extents_from(read.partition, next_offset).next() else {
                 return Ok(selected);
             };
             let next_entries = if self.position_cache.contains(extent.segment) {
                 self.load_positions(extent.segment)?.batches_from(read.partition, &extent, next_offset)
             } else if trailer_count < TRAILERS_PER_READ_MAX
-                && let Some(positions) = self.load_section(extent.segment, read.partition)
+                && let Some(positions) = self.load_trailer_section(extent.segment, read.partition)
             {
                 trailer_count += 1;
                 positions.batches_from(read.partition, &extent, next_offset)
@@ -126,9 +126,9 @@ impl SegmentLog {
                 return Ok(selected);
             }
             for entry in next_entries {
-                let payload_bytes = entry.records.range().len();
-                // The limit is `BATCHES_PER_READ`, unless the simulator has lowered it.
-                let batch_count_max = Knob::BatchesPerRead.or(BATCHES_PER_READ);
+                let payload_bytes = entry.records.byte_range().len();
+                // The limit is `BATCHES_PER_READ_MAX`, unless the simulator has lowered it.
+                let batch_count_max = Knob::BatchesPerRead.or(BATCHES_PER_READ_MAX);
                 let fits = entry.end() <= read.until
                     && payload_bytes <= remaining_bytes
                     && selected.len() < batch_count_max;
@@ -148,15 +148,15 @@ impl SegmentLog {
         let first = nearby_entries.first().expect("a chunk is not empty");
         let last = nearby_entries.last().expect("a chunk is not empty");
         let PayloadLocation { segment, offset: start_offset, .. } = first.records;
-        let mut buffer = vec![0; last.records.range().end - to_usize(start_offset)];
-        read_with_bad_blocks_zeroed(self.open_file(segment)?, start_offset, &mut buffer)?;
+        let mut buffer = vec![0; last.records.byte_range().end - to_usize(start_offset)];
+        read_with_bad_blocks_zeroed(self.segment_file(segment)?, start_offset, &mut buffer)?;
         if let Some(positions) = self.position_cache.get(segment) {
             apply_corrections(&positions.corrections, start_offset, &mut buffer);
         }
         // Moves the payloads to the front of the buffer, over the skipped bytes.
         let mut compacted_length = 0;
         for entry in nearby_entries {
-            let file_range = entry.records.range();
+            let file_range = entry.records.byte_range();
             let start_in_buffer = file_range.start - to_usize(start_offset);
             buffer.copy_within(start_in_buffer..start_in_buffer + file_range.len(), compacted_length);
             compacted_length += file_range.len();
@@ -167,7 +167,7 @@ impl SegmentLog {
     }
 
     /// Returns the file of a segment. The file of a full segment stays open until another one is read.
-    fn open_file(&mut self, segment_number: u64) -> io::Result<&dyn DynFile> {
+    fn segment_file(&mut self, segment_number: u64) -> io::Result<&dyn DynFile> {
         if segment_number == self.current.header.number {
             return Ok(&*self.current.file);
         }
@@ -183,7 +183,11 @@ impl SegmentLog {
     /// Returns the positions of a partition's batches from the trailer of a segment, and caches them.
     ///
     /// Returns `None` if the segment has no usable trailer, and must be scanned.
-    fn load_section(&mut self, segment_number: u64, partition: PartitionId) -> Option<&BatchPositions> {
+    fn load_trailer_section(
+        &mut self,
+        segment_number: u64,
+        partition: PartitionId,
+    ) -> Option<&BatchPositions> {
         // The current segment has no trailer yet. A hole is damage outside of payloads.
         if segment_number == self.current.header.number || self.scrub.has_holes(segment_number) {
             return None;
@@ -191,7 +195,7 @@ impl SegmentLog {
         if self.position_cache.section(segment_number, partition).is_none() {
             let info = self.segment_info(segment_number)?;
             let owner_hash = self.owner_hash;
-            let file = self.open_file(segment_number).ok()?;
+            let file = self.segment_file(segment_number).ok()?;
             let positions = trailer::read(file, owner_hash, &info, partition)?;
             self.position_cache.add_section(segment_number, partition, positions);
         }
@@ -206,19 +210,20 @@ impl SegmentLog {
 
     /// Returns the description of a segment, unless it was released.
     pub(super) fn segment_info(&self, number: u64) -> Option<SegmentInfo> {
-        let older_segment_count = self.full_segments.partition_point(|info| info.number < number);
+        let older_segment_count = self.closed_segments.partition_point(|info| info.number < number);
         // The current segment follows the last full one.
         let candidate =
-            self.full_segments.get(older_segment_count).copied().unwrap_or_else(|| self.current.info());
+            self.closed_segments.get(older_segment_count).copied().unwrap_or_else(|| self.current.info());
         (candidate.number == number).then_some(candidate)
     }
 }
 
 /// Returns whether `next` follows `previous` so closely that one system call should read both.
 fn can_read_together(previous: PayloadLocation, next: PayloadLocation) -> bool {
-    let follows_in_file = previous.segment == next.segment && previous.range().end <= next.range().start;
-    let skipped_bytes_max = SKIPPED_BYTES_MAX.min(next.range().len() + SKIP_ALLOWANCE_BYTES);
-    follows_in_file && next.range().start <= previous.range().end + skipped_bytes_max
+    let follows_in_file =
+        previous.segment == next.segment && previous.byte_range().end <= next.byte_range().start;
+    let skipped_bytes_max = SKIPPED_BYTES_MAX.min(next.byte_range().len() + SKIP_ALLOWANCE_BYTES);
+    follows_in_file && next.byte_range().start <= previous.byte_range().end + skipped_bytes_max
 }
 
 /// Corrects the flipped bits that a scan has found in `buffer`, which has a segment's bytes from `start_offset` on.

@@ -73,16 +73,17 @@ impl SegmentLog {
     ///
     /// If only live batches keep the oldest segment in use, this may start to move them. Returns whether it has stopped at
     /// [`RELEASES_PER_STEP_MAX`], with more segments to release.
-    pub(super) fn release_segments(&mut self) -> io::Result<bool> {
+    pub(super) fn release_obsolete_segments(&mut self) -> io::Result<bool> {
         let Some(snapshot) = &self.state.snapshot else { return Ok(false) };
         let snapshot_index = snapshot.at.index.value();
         self.replace_segments_with_holes()?;
         let mut released_count = 0;
-        while let Some(oldest_segment) = self.full_segments.front().copied()
+        while let Some(oldest_segment) = self.closed_segments.front().copied()
             && oldest_segment.highest_index <= snapshot_index
         {
-            if self.index.is_in_use(oldest_segment.number) {
-                if self.mover.is_idle() && self.prefix_usage(snapshot_index).is_wasteful(&self.index) {
+            if self.index.has_live_data(oldest_segment.number) {
+                if self.move_progress.is_idle() && self.prefix_usage(snapshot_index).is_wasteful(&self.index)
+                {
                     self.start_moving(oldest_segment.number);
                 }
                 break;
@@ -91,11 +92,11 @@ impl SegmentLog {
                 self.folder.sync()?;
                 return Ok(true);
             }
-            self.full_segments.pop_front();
-            let is_damaged = self.mover.has_found_damage(oldest_segment.number)
+            self.closed_segments.pop_front();
+            let is_damaged = self.move_progress.has_lost_records_in(oldest_segment.number)
                 || self.scrub.has_holes(oldest_segment.number);
             self.forget_segment(oldest_segment.number);
-            if oldest_segment.is_gap() {
+            if oldest_segment.is_replaced_by_gap() {
                 self.folder.remove(&gap::file_name(oldest_segment.number))?;
             } else if is_damaged {
                 self.discard_damaged_segment(oldest_segment.number)?;
@@ -124,7 +125,8 @@ impl SegmentLog {
     fn prefix_usage(&self, snapshot_index: u64) -> PrefixUsage {
         let mut last_segment_number = 0;
         let mut written_bytes = 0;
-        for segment in self.full_segments.iter().take_while(|segment| segment.highest_index <= snapshot_index)
+        for segment in
+            self.closed_segments.iter().take_while(|segment| segment.highest_index <= snapshot_index)
         {
             last_segment_number = segment.number;
             written_bytes += segment.written_bytes;
@@ -164,7 +166,7 @@ impl SegmentLog {
 
     /// Frees space until there is a file for the next segment beyond the reserve. Returns whether there is one.
     pub(super) fn reclaim_until_next_file(&mut self) -> io::Result<bool> {
-        while !self.try_ensure_next_file()? {
+        while !self.try_ensure_next_segment_file()? {
             // Creating files is tried again only after a released segment has become a spare.
             let spare_count_before = self.spares.count();
             while self.spares.count() <= spare_count_before {
@@ -179,7 +181,7 @@ impl SegmentLog {
 
     /// Returns the number of spare files in the reserve. It grows with the log, up to [`RESERVED_FILES_MAX`].
     pub(super) fn reserved_file_count(&self) -> usize {
-        self.full_segments.len().min(RESERVED_FILES_MAX)
+        self.closed_segments.len().min(RESERVED_FILES_MAX)
     }
 
     /// Returns the number of spare files that the reserve and the next segment need together.
@@ -189,7 +191,7 @@ impl SegmentLog {
 
     /// Returns an error if the buffered segment record would use the margin, and there is no file for the next segment.
     pub(super) fn ensure_margin(&mut self) -> io::Result<()> {
-        let record_bytes = to_u64(self.buffer.len());
+        let record_bytes = to_u64(self.record_buffer.len());
         let remaining_bytes = self.remaining_segment_bytes();
         let goes_to_next_segment = record_bytes > remaining_bytes;
         let keeps_margin_free = goes_to_next_segment || record_bytes + self.margin_bytes() <= remaining_bytes;
@@ -197,7 +199,7 @@ impl SegmentLog {
             return Ok(());
         }
         if self.spares.count() == 0 {
-            self.try_ensure_next_file()?;
+            self.try_ensure_next_segment_file()?;
         }
         // Even a file of the reserve will do for Raft entries.
         if self.spares.count() == 0 {
@@ -210,7 +212,7 @@ impl SegmentLog {
     ///
     /// A move that cannot be finished would only take space, because the old segment is released only when it is empty.
     pub(super) fn can_continue_moving(&self) -> bool {
-        if self.mover.is_idle() {
+        if self.move_progress.is_idle() {
             return false;
         }
         if self.spares.count() > 0 {
@@ -219,7 +221,7 @@ impl SegmentLog {
         let remaining_bytes = self.remaining_segment_bytes();
         // A move frees space, so it may use a part of the margin, but leaves at least half of what remains.
         let kept_free_bytes = self.margin_bytes().min(remaining_bytes / 2);
-        let bytes_to_move = self.index.live_bytes_in(self.mover.segment);
+        let bytes_to_move = self.index.live_bytes_in(self.move_progress.segment_number);
         let fits_in_current = bytes_to_move + kept_free_bytes <= remaining_bytes;
         // A disk that does not report its free space is assumed to have space for a new file.
         fits_in_current || self.folder.free_bytes().is_none_or(|free_bytes| free_bytes >= self.segment_bytes)
@@ -247,11 +249,11 @@ impl SegmentLog {
     ) -> io::Result<bool> {
         let needed_bytes =
             padded_record_bytes(payload_lengths.map(|length| length + ITEM_OVERHEAD_BYTES_MAX).sum());
-        Ok(self.current.has_space_for(needed_bytes) || self.try_ensure_next_file()?)
+        Ok(self.current.has_space_for(needed_bytes) || self.try_ensure_next_segment_file()?)
     }
 
     /// Creates spare files until there is one for the next segment beyond the reserve. Returns whether the disk had space.
-    pub(super) fn try_ensure_next_file(&mut self) -> io::Result<bool> {
+    pub(super) fn try_ensure_next_segment_file(&mut self) -> io::Result<bool> {
         self.try_ensure_spares(self.spare_count_with_next_file())
     }
 
@@ -262,7 +264,12 @@ impl SegmentLog {
         }
         while self.spares.count() < wanted_count {
             let current_segment = self.current.header.number;
-            match self.spares.create(&*self.folder, CreationMode::Now, self.segment_bytes, current_segment) {
+            match self.spares.create(
+                &*self.folder,
+                CreationMode::Blocking,
+                self.segment_bytes,
+                current_segment,
+            ) {
                 Ok(()) => {}
                 Err(error) if is_disk_full(&error) => {
                     self.is_out_of_space = true;
@@ -289,10 +296,10 @@ impl SegmentLog {
     /// A log with only one segment has space until that segment is nearly full.
     pub(super) fn detect_full_disk(&mut self) -> io::Result<Option<u64>> {
         let is_nearly_full = self.remaining_segment_bytes() <= self.nearly_full_threshold_bytes();
-        if self.full_segments.is_empty() && !is_nearly_full {
+        if self.closed_segments.is_empty() && !is_nearly_full {
             return Ok(None);
         }
-        let has_space = match self.try_ensure_next_file() {
+        let has_space = match self.try_ensure_next_segment_file() {
             // A process that opens the log on a read-only file system writes nothing, and so needs no space.
             Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => true,
             result => result?,
@@ -317,7 +324,7 @@ impl SegmentLog {
         let usage = self.prefix_usage(self.state.snapshot_index());
         let live_bytes = self.index.live_bytes(usage.last_segment_number);
         let allowed_waste_bytes = live_bytes.total / WASTE_DIVISOR + self.segment_bytes;
-        usage.written_bytes.saturating_sub(live_bytes.in_prefix + allowed_waste_bytes)
+        usage.written_bytes.saturating_sub(live_bytes.up_to_last_segment + allowed_waste_bytes)
     }
 
     /// Returns the bytes that Raft entries may take. This excludes the margin, which restarts and elections need.
@@ -343,7 +350,7 @@ impl SegmentLog {
     pub(super) fn recheck_space(&mut self) -> bool {
         let has_space = if self.has_reported_full_disk {
             // If all earlier segments are released, nothing more can be freed, and space for the next one is enough.
-            let extra_file_count = if self.full_segments.is_empty() { 0 } else { RESERVED_FILES_MAX };
+            let extra_file_count = if self.closed_segments.is_empty() { 0 } else { RESERVED_FILES_MAX };
             let wanted_count = self.spare_count_with_next_file() + extra_file_count;
             // An error counts as no space.
             self.try_ensure_spares(wanted_count).unwrap_or(false)
@@ -375,14 +382,14 @@ impl SegmentLog {
     pub(super) fn reclaim_step(&mut self) -> io::Result<bool> {
         // A segment begins with a *state record*, which has the state of Raft and the bounds of each partition log.
         // The current segment must have one before any earlier segment is released.
-        if self.current.lacks_state() || self.can_continue_moving() {
+        if self.current.lacks_state_record() || self.can_continue_moving() {
             // Even an empty write adds a missing state record, and moves some batches.
             self.append(&WriteBatch::default())?;
             return Ok(true);
         }
-        let has_more_work = self.release_segments()? || self.can_continue_moving();
+        let has_more_work = self.release_obsolete_segments()? || self.can_continue_moving();
         if !has_more_work {
-            self.confirm_last_batch()?;
+            self.confirm_last_write()?;
         }
         Ok(has_more_work)
     }
@@ -391,13 +398,13 @@ impl SegmentLog {
     ///
     /// A damaged last segment record looks like a torn write, so the next start would silently drop it. If a valid one
     /// follows it, recovery detects the damage.
-    pub(super) fn confirm_last_batch(&mut self) -> io::Result<()> {
+    pub(super) fn confirm_last_write(&mut self) -> io::Result<()> {
         let has_space = self.current.has_space_for(CONFIRMATION_BYTES);
-        if self.is_last_batch_confirmed || !has_space || self.can_continue_moving() {
+        if self.is_last_write_confirmed || !has_space || self.can_continue_moving() {
             return Ok(());
         }
         self.append(&WriteBatch::default())?;
-        self.is_last_batch_confirmed = true;
+        self.is_last_write_confirmed = true;
         Ok(())
     }
 }
@@ -443,7 +450,7 @@ impl PrefixUsage {
             DiskPressure::High => live_bytes.total / WASTE_DIVISOR + self.segment_bytes,
             DiskPressure::Severe => self.segment_bytes,
         };
-        let deleted_bytes = self.written_bytes.saturating_sub(live_bytes.in_prefix);
+        let deleted_bytes = self.written_bytes.saturating_sub(live_bytes.up_to_last_segment);
         let wasteful_threshold_bytes = allowed_waste_bytes + 1;
         wasteful_threshold_bytes.saturating_sub(deleted_bytes)
     }

@@ -33,7 +33,7 @@ use crate::storage::Owner;
 /// First bytes of every segment.
 const MAGIC: [u8; 8] = *b"rivvenlg";
 /// Version of the format that this build writes and reads.
-pub(super) const FORMAT: u32 = 4;
+pub(super) const FORMAT_VERSION: u32 = 4;
 /// Offset of the first record, in bytes.
 pub(super) const SEGMENT_HEADER_BYTES: u64 = 4096;
 
@@ -103,7 +103,7 @@ impl SegmentHeader {
     /// Encodes the header, without its padding.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut bytes = MAGIC.to_vec();
-        bytes.extend_from_slice(&FORMAT.to_le_bytes());
+        bytes.extend_from_slice(&FORMAT_VERSION.to_le_bytes());
         bytes.extend_from_slice(&RESERVED_FIELD);
         bytes.extend_from_slice(&self.number.to_le_bytes());
         bytes.extend_from_slice(&self.salt.to_le_bytes());
@@ -122,7 +122,7 @@ impl SegmentHeader {
             return Err(HeaderError::Torn);
         }
         let format = u32_at(fields, FORMAT_OFFSET);
-        if format != FORMAT {
+        if format != FORMAT_VERSION {
             return Err(HeaderError::Format(format));
         }
         Ok(SegmentHeader {
@@ -144,7 +144,7 @@ impl SegmentHeader {
         let header_with_mask =
             |salt_mask: u64| SegmentHeader { number, salt: stored_salt ^ salt_mask, owner_hash };
         let checksum_with_mask = |salt_mask| {
-            header_with_mask(salt_mask).header_checksum(SEGMENT_HEADER_BYTES, &first_record_header)
+            header_with_mask(salt_mask).record_header_checksum(SEGMENT_HEADER_BYTES, &first_record_header)
         };
         let checksum_with_stored_salt = checksum_with_mask(0);
         let checksum_difference = first_record_header.header_checksum ^ checksum_with_stored_salt;
@@ -152,7 +152,7 @@ impl SegmentHeader {
         let rebuilt_header = header_with_mask(salt_mask);
 
         let body = &record[RECORD_HEADER_BYTES..][..first_record_header.body_length];
-        let is_valid = rebuilt_header.is_valid_body(SEGMENT_HEADER_BYTES, first_record_header, body);
+        let is_valid = rebuilt_header.is_valid_record_body(SEGMENT_HEADER_BYTES, first_record_header, body);
         is_valid.then_some(rebuilt_header)
     }
 
@@ -168,7 +168,7 @@ impl SegmentHeader {
     }
 
     /// Returns the checksum of a record's header at `offset`.
-    fn header_checksum(&self, offset: u64, record_header: &RecordHeader) -> u32 {
+    fn record_header_checksum(&self, offset: u64, record_header: &RecordHeader) -> u32 {
         let mut crc =
             self.location_and_link_checksum(offset, record_header.serial, record_header.previous_checksum);
         crc = crc32c_append(crc, &to_u64(record_header.body_length).to_le_bytes());
@@ -176,8 +176,8 @@ impl SegmentHeader {
     }
 
     /// Returns whether a record's header is valid at `offset`.
-    pub(super) fn is_valid_header(&self, offset: u64, record_header: RecordHeader) -> bool {
-        record_header.header_checksum == self.header_checksum(offset, &record_header)
+    pub(super) fn is_valid_record_header(&self, offset: u64, record_header: RecordHeader) -> bool {
+        record_header.header_checksum == self.record_header_checksum(offset, &record_header)
     }
 
     /// Completes a record whose body begins after [`RECORD_HEADER_BYTES`] in `record`.
@@ -210,7 +210,7 @@ impl SegmentHeader {
         // The header checksum does not cover itself, so it can be computed with a placeholder.
         let record_header =
             RecordHeader { body_length: body.len(), checksum, serial, previous_checksum, header_checksum: 0 };
-        RecordHeader { header_checksum: self.header_checksum(offset, &record_header), ..record_header }
+        RecordHeader { header_checksum: self.record_header_checksum(offset, &record_header), ..record_header }
     }
 
     /// Returns the index of the single bit in `body` whose flip explains the checksum mismatch, if there is one.
@@ -239,7 +239,7 @@ impl SegmentHeader {
     }
 
     /// Returns whether the body of a record is valid at `offset`.
-    pub(super) fn is_valid_body(&self, offset: u64, record_header: RecordHeader, body: &[u8]) -> bool {
+    pub(super) fn is_valid_record_body(&self, offset: u64, record_header: RecordHeader, body: &[u8]) -> bool {
         record_header.checksum
             == self.record_checksum(offset, record_header.serial, record_header.previous_checksum, body)
     }
@@ -248,14 +248,14 @@ impl SegmentHeader {
 impl RecordHeader {
     /// Decodes a header without verifying its checksums. Returns `None` if the body would be empty, or extend beyond `bytes`.
     pub(super) fn decode(bytes: &[u8]) -> Option<RecordHeader> {
-        let header = RecordHeader::decode_unchecked(bytes)?;
+        let header = RecordHeader::decode_with_any_length(bytes)?;
         let body_bytes_max = bytes.len() - RECORD_HEADER_BYTES;
         let has_possible_length = (1..=body_bytes_max).contains(&header.body_length);
         has_possible_length.then_some(header)
     }
 
     /// Decodes the fields of a header without checking them. Returns `None` only if `bytes` is too short.
-    pub(super) fn decode_unchecked(bytes: &[u8]) -> Option<RecordHeader> {
+    pub(super) fn decode_with_any_length(bytes: &[u8]) -> Option<RecordHeader> {
         if bytes.len() < RECORD_HEADER_BYTES {
             return None;
         }
@@ -361,13 +361,13 @@ impl OffsetFinder<'_> {
             RecordHeader { body_length: 0, checksum: 0, serial: 0, previous_checksum: 0, header_checksum: 0 };
         OffsetFinder {
             segment_header,
-            solver: CrcSolver::new(|offset| segment_header.header_checksum(offset, &zero_header)),
+            solver: CrcSolver::new(|offset| segment_header.record_header_checksum(offset, &zero_header)),
         }
     }
 
     /// Returns the offset for which this header was written. For bytes that are no header, the result is arbitrary.
     pub(super) fn find(&self, record_header: &RecordHeader) -> u64 {
-        let checksum_at_offset_zero = self.segment_header.header_checksum(0, record_header);
+        let checksum_at_offset_zero = self.segment_header.record_header_checksum(0, record_header);
         self.solver.solve(record_header.header_checksum ^ checksum_at_offset_zero)
     }
 }
@@ -404,7 +404,7 @@ mod tests {
     fn holds(segment: SegmentHeader, offset: u64, record: &[u8]) -> bool {
         let Some(header) = RecordHeader::decode(record) else { return false };
         let body = &record[RECORD_HEADER_BYTES..][..header.body_length];
-        segment.is_valid_header(offset, header) && segment.is_valid_body(offset, header, body)
+        segment.is_valid_record_header(offset, header) && segment.is_valid_record_body(offset, header, body)
     }
 
     #[test]

@@ -44,7 +44,7 @@ use super::current::{CurrentSegment, SegmentInfo};
 use super::folder::{BoxedFile, DynFolder};
 use super::format::Record;
 use super::gap::{self, Gap};
-use super::position_cache::scan_content;
+use super::position_cache::scan_batch_positions;
 use super::positions::BatchPositions;
 use super::record::{SEGMENT_HEADER_BYTES, SegmentHeader, padded_record_bytes};
 use super::replay::{RecordLocation, Replay, ReplayedSegment, Successor, apply_to_raft_entries};
@@ -83,15 +83,15 @@ pub(super) struct RecoveredLog {
     /// Files for future segments.
     pub(super) spares: Spares,
     /// The segment to which the next record is written.
-    pub(super) current: CurrentSegment,
+    pub(super) current_segment: CurrentSegment,
     /// Positions of the batches in the current segment.
-    pub(super) positions: BatchPositions,
+    pub(super) batch_positions: BatchPositions,
     /// The state that the records of the log add up to.
     pub(super) replay: Replay,
     /// Number of corrections in the loaded segments, each of one byte. The files still have the wrong bytes.
     pub(super) corrected_bits: usize,
     /// The first damage to partition batches that the recovery has tolerated, if any.
-    pub(super) damage: Option<StorageError>,
+    pub(super) tolerated_damage: Option<StorageError>,
 }
 
 /// Recovers the log in `folder`, or creates one whose first segment has `first_header` and a length of `segment_bytes`.
@@ -147,18 +147,18 @@ pub(super) fn recover(
 
     // The batch positions of the last segment are needed only if a partition's log still has batches in it.
     let batch_positions = match last_segment {
-        Some(last_segment) if replay.index.is_in_use(last_segment.info.number) => {
-            scan_content(last_segment.content, last_segment.info.end)
+        Some(last_segment) if replay.index.has_live_data(last_segment.info.number) => {
+            scan_batch_positions(last_segment.content, last_segment.info.end)
         }
         Some(_) | None => BatchPositions::default(),
     };
     Ok(RecoveredLog {
         spares,
-        current: current_segment,
-        positions: batch_positions,
+        current_segment,
+        batch_positions,
         replay,
         corrected_bits,
-        damage: first_damage,
+        tolerated_damage: first_damage,
     })
 }
 
@@ -341,7 +341,7 @@ impl LogReader<'_> {
                 return Ok(EntryScan::Incomplete { offset });
             };
             match decoded.record {
-                Record::Batch(write_batch) if decoded.is_confirmed => {
+                Record::Batch(write_batch) if decoded.is_head_verified => {
                     apply_to_raft_entries(entries, write_batch)
                 }
                 // The changes of an unconfirmed record may be wrong, and the later ones build on them.
@@ -382,7 +382,7 @@ impl LogReader<'_> {
             // bad block could look like the end of the log, so such a block is an error.
             let may_contain_log_end = later_count <= 1;
             let mut content = if may_contain_log_end || matches!(scope, ReadScope::Everything) {
-                self.load(number)?
+                self.load_segment(number)?
             } else {
                 self.load_with_bad_blocks_zeroed(number)?
             };
@@ -485,7 +485,7 @@ impl LogReader<'_> {
         // A gap makes the replay forget its last record. If the replay knows one again, a state record has followed the gap.
         let has_record_after_gaps = self.replay.knows_last_record();
         for (position, segment) in self.replay.full_segments.iter().enumerate() {
-            if !segment.is_gap() {
+            if !segment.is_replaced_by_gap() {
                 continue;
             }
             let successor_number = if let Some(next_segment) = self.replay.full_segments.get(position + 1) {
@@ -509,7 +509,7 @@ impl LogReader<'_> {
     }
 
     /// Reads a segment. A block that the disk cannot read is an error.
-    fn load(&self, number: u64) -> Result<LoadedSegment, StorageError> {
+    fn load_segment(&self, number: u64) -> Result<LoadedSegment, StorageError> {
         LoadedSegment::load(self.folder, number, self.owner_hash)
             .map_err(|error| error.into_storage_error(&self.folder.place(), number))
     }
@@ -561,7 +561,7 @@ fn lacks_needed_data(replay: &Replay, listing: &DirectoryListing) -> bool {
     let expects_batches_in_gap = replay
         .full_segments
         .iter()
-        .any(|segment| replay.index.is_in_use(segment.number) && listing.has_gap(segment.number));
+        .any(|segment| replay.index.has_live_data(segment.number) && listing.has_gap(segment.number));
     lacks_state || lacks_entries || lacks_batches || expects_batches_in_gap
 }
 
@@ -572,7 +572,7 @@ fn remove_leftovers(folder: &dyn DynFolder, listing: &DirectoryListing, replay: 
         let _ = folder.remove(request);
     }
     for segment in &replay.full_segments {
-        if segment.is_gap() && listing.contains(&segment_name(segment.number)) {
+        if segment.is_replaced_by_gap() && listing.contains(&segment_name(segment.number)) {
             match gap::quarantine(folder, segment.number) {
                 Ok(()) => {}
                 // On a read-only file system, all of these files stay in place.
@@ -607,7 +607,7 @@ fn reopen_last_segment(
         end,
         last_serial: replay.serial,
         last_checksum: replay.checksum,
-        highest_index,
+        highest_raft_index: highest_index,
     })
 }
 

@@ -154,7 +154,7 @@ impl Replay {
             let offset = end_offset;
             last_record_offset = Some(offset);
             end_offset += padded_record_bytes(header.body_length);
-            if !decoded.is_confirmed {
+            if !decoded.is_head_verified {
                 self.first_unconfirmed_record
                     .get_or_insert(RecordLocation { segment: segment.segment_header.number, offset });
                 self.apply_unconfirmed(&decoded, &mut skipped)?;
@@ -209,7 +209,7 @@ impl Replay {
         if let Some(header) = segment.verify_or_correct_record(offset)
             && (!self.knows_last_record() || self.is_continued_by(header))
         {
-            return Ok(Some(segment.decode(offset, header)?));
+            return Ok(Some(segment.decode_record(offset, header)?));
         }
         Ok(self.decode_durable_damaged_record(segment, offset, read_successor))
     }
@@ -259,9 +259,7 @@ impl Replay {
             match &change {
                 // The high watermarks of an unconfirmed record may be wrong.
                 LocatedChange::Changed(_, What::Committed(_)) => {}
-                LocatedChange::Appended(partition, batch)
-                    if !self.index.is_continued_by(*partition, batch) =>
-                {
+                LocatedChange::Appended(partition, batch) if !self.index.can_append(*partition, batch) => {
                     return Err(SegmentError::Damaged(
                         "a damaged record does not continue the log of a partition".to_owned(),
                     ));
@@ -359,7 +357,7 @@ impl Replay {
         if let Some(all_batches) = &mut self.all_batches {
             all_batches.set_offsets(partition, start..end, high_watermark);
         }
-        self.summaries.change(partition, &What::Trim(start));
+        self.summaries.apply_change(partition, &What::Trim(start));
     }
 
     /// Applies a change of a partition log to the index, and to either `all_batches` or `summaries`.
@@ -370,25 +368,27 @@ impl Replay {
             return;
         }
         match change {
-            LocatedChange::Appended(partition, batch) => self.summaries.add(*partition, batch),
+            LocatedChange::Appended(partition, batch) => self.summaries.add_batch(*partition, batch),
             LocatedChange::Moved(partition, batch) => {
                 let high_watermark = self.index.high_watermark(*partition).unwrap_or_default();
-                self.summaries.add_with_watermark(*partition, batch, high_watermark);
+                self.summaries.add_batch_with_watermark(*partition, batch, high_watermark);
                 // A batch is moved to another segment whole, even if its first partition records were trimmed.
                 if let Some(start) = self.index.log_start(*partition)
                     && batch.first < start
                 {
-                    self.summaries.change(*partition, &What::Trim(start));
+                    self.summaries.apply_change(*partition, &What::Trim(start));
                 }
             }
-            LocatedChange::Changed(partition, operation) => self.summaries.change(*partition, operation),
+            LocatedChange::Changed(partition, operation) => {
+                self.summaries.apply_change(*partition, operation)
+            }
         }
     }
 
     /// Trims the summaries to the starts of their logs. A checkpoint from release 0.1.3 may include trimmed records.
     pub(super) fn trim_summaries(&mut self) {
-        for bounds in self.index.log_bounds() {
-            self.summaries.change(bounds.partition, &What::Trim(bounds.start));
+        for bounds in self.index.all_log_bounds() {
+            self.summaries.apply_change(bounds.partition, &What::Trim(bounds.start));
         }
     }
 
@@ -413,7 +413,7 @@ impl Replay {
     /// Finds the segment of lost records. Returns `None` if they have been trimmed or truncated since.
     fn locate_if_still_in_log(&self, partition: PartitionId, offsets: Range<Offset>) -> Option<LostRecords> {
         // An extent is a run of the partition's offsets in one segment.
-        let extent = self.index.extents(partition, offsets.start).next()?;
+        let extent = self.index.extents_from(partition, offsets.start).next()?;
         let is_still_in_log = extent.first < offsets.end;
         is_still_in_log.then_some(LostRecords { partition, offsets, segment: extent.segment })
     }
@@ -430,7 +430,7 @@ impl Replay {
         if let Some(all_batches) = self.all_batches.take() {
             return all_batches;
         }
-        let empty_logs = logs::empty_logs_with_bounds(&self.index.log_bounds());
+        let empty_logs = logs::empty_logs_with_bounds(&self.index.all_log_bounds());
         let replayed_summaries = core::mem::take(&mut self.summaries);
         // Each log's summary begins with only its bounds, and is then filled with the replayed batches.
         let mut log_summaries: Vec<Stored> = empty_logs.stored();
@@ -486,7 +486,7 @@ mod tests {
         let trimmed = log::Entry { first, epoch, count: 2, stamp: None, time, length: 100, records: () };
         let mut replay = Replay::default();
         replay.set_log_bounds(LogBounds { partition, start, end: start, high_watermark: start });
-        replay.summaries.add(partition, &trimmed);
+        replay.summaries.add_batch(partition, &trimmed);
         replay.trim_summaries();
         let found = replay.take_logs().stored().remove(0);
         assert_eq!(found.epochs.iter().next(), None);

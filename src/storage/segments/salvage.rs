@@ -149,7 +149,7 @@ impl<F: Folder> Salvage<F> {
             self.lost_writes += skipped_serial_count;
         }
         self.last_serial = Some(serial);
-        if !decoded.damaged_payloads.is_empty() {
+        if !decoded.damaged_payload_offsets.is_empty() {
             self.lost_writes += 1;
         }
         for change in decoded.changes() {
@@ -193,7 +193,7 @@ impl<F: Folder> Salvage<F> {
             LocatedChange::Moved(partition, batch) => {
                 if !is_payload_lost && let Some(log) = self.logs.get_mut(partition) {
                     // The log may still have obsolete batches at these offsets, if the record that replaced them is lost.
-                    log.replace(batch);
+                    log.replace_overlapping(batch);
                 }
             }
             LocatedChange::Changed(partition, operation) => self.logs.change(partition, operation),

@@ -33,7 +33,7 @@ const DAMAGED_RANGES_MAX: usize = 4096;
 
 impl SegmentLog {
     /// Takes one step of the scrub. Fails only if a write fails.
-    pub(super) fn scrub_next(&mut self) -> io::Result<Scrubbed> {
+    pub(super) fn scrub_step(&mut self) -> io::Result<Scrubbed> {
         let mut report = Scrubbed::default();
         let next_segment_number = match self.scrub.suspect_queue.pop_first() {
             Some(suspect_number) => Some(suspect_number),
@@ -43,7 +43,7 @@ impl SegmentLog {
             self.scrub_segment(segment_number, &mut report)?;
         }
         // A gap cannot replace the current segment. If that has holes, an empty write makes the log rotate to the next one.
-        if self.scrub.has_holes(self.current.header.number) && self.try_ensure_next_file()? {
+        if self.scrub.has_holes(self.current.header.number) && self.try_ensure_next_segment_file()? {
             self.append(&WriteBatch::default())?;
         }
         self.replace_segments_with_holes()?;
@@ -62,10 +62,10 @@ impl SegmentLog {
     /// Verifies a segment or a gap, unless the log no longer has it.
     fn scrub_segment(&mut self, segment_number: u64, report: &mut Scrubbed) -> io::Result<()> {
         // The background job may have verified the segment already. That does not count if a read has found damage in it.
-        let is_verified = self.scrub_ahead.confirms_intact(segment_number)
+        let is_verified = self.scrub_ahead.wait_and_confirm_intact(segment_number)
             && !self.scrub.suspected_in_pass.contains(&segment_number);
         let Some(segment) = self.segment_info(segment_number) else { return Ok(()) };
-        if segment.is_gap() {
+        if segment.is_replaced_by_gap() {
             return self.scrub_gap(segment_number);
         }
         report.bytes += segment.length;
@@ -84,7 +84,7 @@ impl SegmentLog {
         if let Some(&segment_number) = self.scrub.pending_segments.front()
             && segment_number < self.current.header.number
             && let Some(segment) = self.segment_info(segment_number)
-            && !segment.is_gap()
+            && !segment.is_replaced_by_gap()
         {
             self.scrub_ahead.start(self.owner_hash, segment);
         }
@@ -106,7 +106,7 @@ impl SegmentLog {
     /// Queues all segments and the snapshot for verification.
     fn begin_pass(&mut self) {
         let last_number = self.current.header.number;
-        let first_number = self.full_segments.front().map_or(last_number, |segment| segment.number);
+        let first_number = self.closed_segments.front().map_or(last_number, |segment| segment.number);
         let segment_count = last_number - first_number + 1;
         // The salt is random, and differs with each start.
         let random_start = to_usize(self.salt % segment_count);
@@ -164,7 +164,7 @@ impl SegmentLog {
         let mut repaired_count = 0;
         for batch in batches {
             // The first run of live local records that ends after the start of the batch.
-            let Some(extent) = self.index.extents(partition, batch.first).next() else { continue };
+            let Some(extent) = self.index.extents_from(partition, batch.first).next() else { continue };
             let is_trimmed = batch.end() <= extent.first;
             if is_trimmed {
                 continue;

@@ -35,9 +35,9 @@ impl ScrubAhead {
         }
         self.join();
         let (result_sender, result_receiver) = mpsc::channel();
-        let folder = self.folder.share();
+        let folder = self.folder.clone_handle();
         self.job = Some(Job { segment_number: segment.number, result_receiver });
-        self.folder.run(Box::new(move || {
+        self.folder.run_in_background(Box::new(move || {
             let scan_result = scan_segment(&*folder, owner_hash, &segment);
             // The handle must be gone when `join` returns.
             drop(folder);
@@ -48,7 +48,7 @@ impl ScrubAhead {
     /// Waits for the job for this segment, and returns whether it has found the segment intact.
     ///
     /// Returns `false` at once if there is no such job.
-    pub(super) fn confirms_intact(&mut self, segment_number: u64) -> bool {
+    pub(super) fn wait_and_confirm_intact(&mut self, segment_number: u64) -> bool {
         self.has_job_for(segment_number) && self.join()
     }
 

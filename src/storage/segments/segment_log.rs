@@ -36,7 +36,7 @@ pub(super) struct SegmentLog {
     /// Configured length of one segment.
     pub(super) segment_bytes: u64,
     /// The closed segments, which precede the current one, oldest first.
-    pub(super) full_segments: VecDeque<SegmentInfo>,
+    pub(super) closed_segments: VecDeque<SegmentInfo>,
     /// Files for future segments.
     pub(super) spares: Spares,
     pub(super) preallocator: Preallocator,
@@ -67,7 +67,7 @@ pub(super) struct SegmentLog {
     /// Positions of the batches in the segments that were read last.
     pub(super) position_cache: PositionCache,
     /// Progress of moving the live batches out of an old segment.
-    pub(super) mover: MoveProgress,
+    pub(super) move_progress: MoveProgress,
     /// Progress of the background verification of checksums.
     pub(super) scrub: ScrubState,
     /// Verifies the segment of the next scrub step in advance.
@@ -75,9 +75,9 @@ pub(super) struct SegmentLog {
     /// The full segment that was read last, whose file is kept open.
     pub(super) last_read_segment: Option<OpenSegment>,
     /// Buffer for the next record, kept to reuse its memory.
-    pub(super) buffer: Vec<u8>,
+    pub(super) record_buffer: Vec<u8>,
     /// Whether an empty record follows the last write batch, so that damage to that batch cannot pass for a torn write.
-    pub(super) is_last_batch_confirmed: bool,
+    pub(super) is_last_write_confirmed: bool,
     /// Number of reads that have met damage in a segment whose positions were cached.
     pub(super) failed_read_count: u64,
     /// Number of flipped bits that were corrected in memory at the start.
@@ -112,8 +112,11 @@ impl SegmentLog {
         let snapshot_position = replay.state.snapshot.as_ref().map(|metadata| metadata.at);
         let snapshot_status =
             Arc::new(Mutex::new(SnapshotStatus { current: snapshot_position, ..SnapshotStatus::default() }));
-        let snapshot_files =
-            SnapshotFiles::new(folder.share(), Arc::clone(&snapshot_status), recovered_log.spares.clone());
+        let snapshot_files = SnapshotFiles::new(
+            folder.clone_handle(),
+            Arc::clone(&snapshot_status),
+            recovered_log.spares.clone(),
+        );
         let snapshot = match &replay.state.snapshot {
             Some(metadata) => {
                 Some(snapshot_files.load(LIVE_FILE_PREFIX, metadata.at, &metadata.membership)?)
@@ -123,21 +126,24 @@ impl SegmentLog {
         let State { boot: boot_id, standing: formation_state, hard_state, .. } = replay.state.clone();
         let entries = replay.entries;
         let mut log = SegmentLog {
-            scrub_ahead: ScrubAhead::new(folder.share()),
-            preallocator: Preallocator::new(folder.share()),
-            checkpointer: Checkpointer::new(folder.share(), recovered_log.current.header.number),
+            scrub_ahead: ScrubAhead::new(folder.clone_handle()),
+            preallocator: Preallocator::new(folder.clone_handle()),
+            checkpointer: Checkpointer::new(
+                folder.clone_handle(),
+                recovered_log.current_segment.header.number,
+            ),
             folder,
             owner_hash,
             salt,
             segment_bytes,
-            full_segments: replay.full_segments,
+            closed_segments: replay.full_segments,
             spares: recovered_log.spares,
-            last_compaction_segment: recovered_log.current.header.number,
+            last_compaction_segment: recovered_log.current_segment.header.number,
             is_out_of_space: false,
             has_reported_full_disk: false,
             is_space_monitored: false,
             is_margin_reduced: false,
-            current: recovered_log.current,
+            current: recovered_log.current_segment,
             state: replay.state,
             recovered_state: None,
             snapshot_files,
@@ -145,21 +151,21 @@ impl SegmentLog {
             index: replay.index,
             // The limit is the constant, unless the simulator has lowered it with this knob.
             position_cache: PositionCache::new(Knob::IndexBytes.or(POSITION_CACHE_BYTES)),
-            mover: MoveProgress::default(),
+            move_progress: MoveProgress::default(),
             scrub,
             last_read_segment: None,
-            buffer: Vec::new(),
-            is_last_batch_confirmed: false,
+            record_buffer: Vec::new(),
+            is_last_write_confirmed: false,
             failed_read_count: 0,
             corrected_bits: recovered_log.corrected_bits,
         };
-        log.position_cache.add_current(log.current.header.number, recovered_log.positions);
+        log.position_cache.add_current(log.current.header.number, recovered_log.batch_positions);
         let disk_space = log
             .check_space_at_start(replay.payload_bytes_since_snapshot)
             .map_err(|error| log.storage_error(&error))?;
         // The disk counts as full if it lacks space for partition records, or lacked space for the last snapshot.
         let is_disk_full = disk_space.missing.is_some() || disk_space.lacks_snapshot;
-        let damage_description = recovered_log.damage.map(|error| error.to_string());
+        let damage_description = recovered_log.tolerated_damage.map(|error| error.to_string());
         let mut logs = partition_logs.with_room(disk_space).with_damage(damage_description);
         if is_disk_full {
             logs.space_for_entries = log.space_for_entries();

@@ -184,7 +184,7 @@ impl SnapshotFiles {
 
     /// Writes a snapshot to its file. It becomes the current one only when a write batch refers to it.
     pub(super) fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
-        let result = self.write_freeing_spares(snapshot);
+        let result = self.write_or_free_spares(snapshot);
         if result.is_err() {
             // The size is recorded for any error. A node that considers its disk full retries only when this much space is free.
             lock(&self.snapshot_status).failed_snapshot_bytes = Some(to_u64(snapshot.state.len()));
@@ -193,7 +193,7 @@ impl SnapshotFiles {
     }
 
     /// Writes a snapshot. While the disk is full, it removes one spare file after the other, and tries again.
-    fn write_freeing_spares(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
+    fn write_or_free_spares(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
         loop {
             let disk_full_error = match self.write(snapshot) {
                 Ok(()) => return Ok(()),

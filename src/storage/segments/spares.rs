@@ -30,17 +30,17 @@ pub(super) const DISK_FULL_ADVICE: &str =
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum CreationMode {
     /// While a write batch waits for it. The file is synced once, at the end.
-    Now,
+    Blocking,
     /// In the background. The file is synced after each [`IO_CHUNK_BYTES`].
-    InAdvance,
+    Background,
 }
 
 impl CreationMode {
     /// Returns the name of the file until it is complete.
     pub(super) fn temporary_name(self) -> &'static str {
         match self {
-            CreationMode::Now => "new",
-            CreationMode::InAdvance => "new-in-advance",
+            CreationMode::Blocking => "new",
+            CreationMode::Background => "new-in-advance",
         }
     }
 }
@@ -201,13 +201,13 @@ impl Preallocator {
             return;
         }
         let (done_sender, done_receiver) = mpsc::channel::<()>();
-        let folder = self.folder.share();
+        let folder = self.folder.clone_handle();
         let spares = spares.clone();
         self.done_receiver = Some(done_receiver);
-        self.folder.run(Box::new(move || {
+        self.folder.run_in_background(Box::new(move || {
             while spares.count() <= reserved_file_count {
                 if let Err(error) =
-                    spares.create(&*folder, CreationMode::InAdvance, length, current_segment_number)
+                    spares.create(&*folder, CreationMode::Background, length, current_segment_number)
                 {
                     // The file is created again when a batch needs it, and the error is reported then.
                     tracing::debug!(%error, "cannot create the file of a segment in advance");
@@ -265,7 +265,7 @@ fn write_zeros(folder: &dyn DynFolder, mode: CreationMode, length: u64) -> io::R
         file.write(written_bytes, &ZEROS[..write_length])?;
         written_bytes += to_u64(write_length);
         unsynced_bytes += write_length;
-        let is_chunk_sync_due = mode == CreationMode::InAdvance && unsynced_bytes >= IO_CHUNK_BYTES;
+        let is_chunk_sync_due = mode == CreationMode::Background && unsynced_bytes >= IO_CHUNK_BYTES;
         if written_bytes == length || is_chunk_sync_due {
             file.sync()?;
             unsynced_bytes = 0;
@@ -321,10 +321,10 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let folder = SystemFolder::claim(folder.path()).unwrap();
         let spares = Spares::default();
-        spares.create(&folder, CreationMode::InAdvance, 100, 1).unwrap();
+        spares.create(&folder, CreationMode::Background, 100, 1).unwrap();
         let taken = spares.take(100).unwrap();
         folder.open(&taken.name).unwrap().write(0, b"the header").unwrap();
-        spares.create(&folder, CreationMode::InAdvance, 100, 1).unwrap();
+        spares.create(&folder, CreationMode::Background, 100, 1).unwrap();
         let mut begin = [0; 10];
         folder.open(&taken.name).unwrap().read(0, &mut begin).unwrap();
         assert_eq!(begin, *b"the header");

@@ -48,7 +48,7 @@ struct ScannedSegment {
     file_bytes: Bytes,
     positions: BatchPositions,
     /// The first damage outside of payloads, if there is any.
-    damage: Option<StorageError>,
+    structural_damage: Option<StorageError>,
 }
 
 /// Receives a batch, and returns whether to continue.
@@ -63,11 +63,12 @@ impl SegmentLog {
         let mut survey = Survey::default();
         let mut extents_by_segment = ExtentsBySegment::new();
         for partition in self.index.partitions() {
-            for extent in self.index.extents(partition, LOWEST_OFFSET) {
+            for extent in self.index.extents_from(partition, LOWEST_OFFSET) {
                 extents_by_segment.entry(extent.segment).or_default().push((partition, extent));
             }
         }
-        let full_segments = self.full_segments.iter().copied().filter(|segment| !segment.is_gap());
+        let full_segments =
+            self.closed_segments.iter().copied().filter(|segment| !segment.is_replaced_by_gap());
         for segment in full_segments.chain([self.current.info()]) {
             let scanned_segment = self.load_and_scan(&segment)?;
             let mut first_lost_batch = None;
@@ -83,7 +84,7 @@ impl SegmentLog {
                     true
                 });
             }
-            if let Some(damage) = scanned_segment.damage {
+            if let Some(damage) = scanned_segment.structural_damage {
                 return Err(damage);
             }
             if let Some((partition, offsets)) = first_lost_batch {
@@ -97,8 +98,8 @@ impl SegmentLog {
     }
 
     /// Passes every batch to `visit`, as [`Storage::read_all`](crate::storage::Storage::read_all) describes it.
-    pub(super) fn sweep(&self, visit: Visitor<'_>) -> Result<(), StorageError> {
-        let next_extent = |partition, from| self.index.extents(partition, from).next();
+    pub(super) fn visit_all_batches(&self, visit: Visitor<'_>) -> Result<(), StorageError> {
+        let next_extent = |partition, from| self.index.extents_from(partition, from).next();
         // The next extent of each log that is not finished.
         let mut extents_by_segment = ExtentsBySegment::new();
         for partition in self.index.partitions() {
@@ -109,9 +110,9 @@ impl SegmentLog {
         let mut search_from = FIRST_SEGMENT_NUMBER;
         while let Some(segment_number) = next_segment_number(&extents_by_segment, search_from) {
             search_from = segment_number;
-            let position = self.full_segments.partition_point(|segment| segment.number < segment_number);
+            let position = self.closed_segments.partition_point(|segment| segment.number < segment_number);
             // A number after those of all full segments is that of the current segment.
-            let segment = self.full_segments.get(position).copied().unwrap_or_else(|| self.current.info());
+            let segment = self.closed_segments.get(position).copied().unwrap_or_else(|| self.current.info());
             let scanned_segment = self.load_and_scan(&segment)?;
             // The next extent of a log may be in this segment again.
             while let Some(extents) = extents_by_segment.remove(&segment_number) {
@@ -145,17 +146,17 @@ impl SegmentLog {
             Err(SegmentError::Io(error)) => return Err(self.storage_error(&error)),
             Err(error @ (SegmentError::OtherOwner | SegmentError::Header(_) | SegmentError::Damaged(_))) => {
                 return Ok(ScannedSegment {
-                    damage: Some(error.into_storage_error(&directory, segment.number)),
+                    structural_damage: Some(error.into_storage_error(&directory, segment.number)),
                     ..ScannedSegment::default()
                 });
             }
         };
         let mut positions = BatchPositions::default();
         let first_damage_offset = loaded_segment.scan(segment.end, |decoded_record, file_bytes| {
-            positions.has_damage |= !decoded_record.damaged_payloads.is_empty();
+            positions.has_damage |= !decoded_record.damaged_payload_offsets.is_empty();
             for change in decoded_record.changes() {
                 if let Some((partition, entry)) = change.batch() {
-                    let payload = file_bytes.get(entry.records.range()).unwrap_or_default();
+                    let payload = file_bytes.get(entry.records.byte_range()).unwrap_or_default();
                     positions.add_batch(partition, entry, payload);
                 }
             }
@@ -166,7 +167,7 @@ impl SegmentLog {
             record: format!("{name} at byte {offset}"),
             reason: "the record there is missing or damaged, but later records exist".to_owned(),
         });
-        Ok(ScannedSegment { file_bytes: loaded_segment.bytes.into(), positions, damage })
+        Ok(ScannedSegment { file_bytes: loaded_segment.bytes.into(), positions, structural_damage: damage })
     }
 }
 
@@ -186,7 +187,7 @@ impl ScannedSegment {
                 }
             }
             for entry in entries {
-                let payload = match self.file_bytes.get(entry.records.range()) {
+                let payload = match self.file_bytes.get(entry.records.byte_range()) {
                     // A copy, so that a batch which the visitor keeps does not hold the whole segment.
                     Some(bytes) if records::is_sound(bytes) => Bytes::copy_from_slice(bytes),
                     // The payload is cut off or fails its checksum, so the batch becomes a placeholder.

@@ -96,7 +96,7 @@ fn no_change() -> StoredWriteBatch<'static> {
 }
 
 fn rotate(store: &mut SegmentLog) {
-    store.state.logs = store.index.log_bounds();
+    store.state.logs = store.index.all_log_bounds();
     store.encode_into_buffer(&Record::State(Cow::Owned(store.state.clone())));
     store.rotate(0).unwrap();
 }
@@ -114,11 +114,11 @@ fn put_damaged(store: &mut SegmentLog, change: StoredWriteBatch<'_>, batch: Batc
         logs: Cow::Owned(writing.changes.clone()),
         ..change
     }));
-    writing.copy_payloads_to(&mut store.buffer);
-    let last = store.buffer.len() - 1;
+    writing.copy_payloads_to(&mut store.record_buffer);
+    let last = store.record_buffer.len() - 1;
     let at = store.current.end + to_u64(last);
-    store.current.write_record(&mut store.buffer).unwrap();
-    store.current.file.write(at, &[store.buffer[last] ^ mask]).unwrap();
+    store.current.write_record(&mut store.record_buffer).unwrap();
+    store.current.file.write(at, &[store.record_buffer[last] ^ mask]).unwrap();
 }
 
 /// Writes a gap for the first segment, and leaves the file of that segment.
@@ -218,8 +218,8 @@ fn misdirected_record_counts_only_if_it_was_written_for_an_aligned_offset() {
     let end = store.current.end;
     for (written_for, counts) in [(end + 8, true), (end + 9, false)] {
         store.encode_into_buffer(&Record::Batch(no_change()));
-        store.current.header.finish_record(written_for, 2, 0, &mut store.buffer);
-        store.current.file.write(end, &store.buffer).unwrap();
+        store.current.header.finish_record(written_for, 2, 0, &mut store.record_buffer);
+        store.current.file.write(end, &store.record_buffer).unwrap();
         assert_eq!(has_later_record(&content(&store), end, 1), counts);
     }
 }
@@ -254,12 +254,12 @@ fn checkpoint_job_stops_at_its_limit_but_not_after_a_gap() {
     for _ in 0..35 {
         rotate(&mut store);
     }
-    let gap = Gap { previous_end: store.full_segments[30].end, highest_index: 0, live_ends: [].into() };
+    let gap = Gap { previous_end: store.closed_segments[30].end, highest_index: 0, live_ends: [].into() };
     gap.save(&*store.folder, 32, store.owner_hash).unwrap();
-    store.full_segments[31] = SegmentInfo::gap(32, 0);
+    store.closed_segments[31] = SegmentInfo::gap(32, 0);
     // The job has a limit of 32 segments. The drop waits for it.
-    Checkpointer::new(store.folder.share(), 1)
-        .start_if_due(store.owner_hash, store.full_segments.make_contiguous());
+    Checkpointer::new(store.folder.clone_handle(), 1)
+        .start_if_due(store.owner_hash, store.closed_segments.make_contiguous());
     let replay = checkpoint::load(&*store.folder, store.owner_hash, &Vec::from_iter(1..=36)).unwrap();
     assert_eq!(replay.full_segments.len(), 33);
 }
@@ -276,7 +276,7 @@ fn one_write_moves_a_bounded_number_of_bytes() {
     store.start_moving(2);
     for remains in [true, false] {
         store.write(&WriteBatch::default()).unwrap();
-        assert_eq!(store.index.is_in_use(2), remains);
+        assert_eq!(store.index.has_live_data(2), remains);
     }
 }
 
@@ -286,7 +286,7 @@ fn moved_batch_does_not_create_a_log() {
     let mut writing = LogWrites::default();
     writing.push_moved(PARTITION, batch(0));
     store.append_with(&WriteBatch::default(), writing).unwrap();
-    assert!(!store.index.is_in_use(1));
+    assert!(!store.index.has_live_data(1));
     let durable = SegmentStorage::open(system_folder(&directory), &owner(), 8).unwrap().recover().unwrap();
     assert!(durable.logs.get(PARTITION).is_none());
 }
@@ -357,7 +357,7 @@ fn maintenance_after_an_interrupted_rotation_keeps_the_only_copy_of_the_state() 
     let mut store = open(&directory).unwrap();
     assert_eq!(store.recover().unwrap().boot, BootId::new(2));
     while store.tidy().unwrap() {}
-    assert!(store.full_segments.is_empty());
+    assert!(store.closed_segments.is_empty());
     assert_eq!(open(&directory).unwrap().recover().unwrap().boot, BootId::new(2));
 }
 

@@ -165,7 +165,7 @@ impl Kind {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Header {
     /// Tag of the sender's cluster, from [`cluster_tag_of`].
-    pub(super) cluster: [u8; 4],
+    pub(super) cluster_tag: [u8; 4],
     pub(super) kind: Kind,
     /// The sender's gossip queue has been empty for a while, so gossip will not repair a different membership hash.
     pub(super) is_settled: bool,
@@ -241,18 +241,18 @@ pub enum Malformed {
 pub(super) struct Datagram<'a> {
     pub(super) header: Header,
     pub(super) body: Body,
-    updates: &'a [u8],
+    update_bytes: &'a [u8],
 }
 
 impl<'a> Datagram<'a> {
     /// Parses a datagram, including all of its updates.
-    pub(super) fn read(bytes: &'a [u8]) -> Result<Datagram<'a>, Malformed> {
+    pub(super) fn parse(bytes: &'a [u8]) -> Result<Datagram<'a>, Malformed> {
         let mut reader = Reader::new(bytes);
         let header = reader.header()?;
         let body_length = reader.byte()?;
         let body_bytes = reader.take(usize::from(body_length))?;
         let body = Reader::new(body_bytes).body(header.kind)?;
-        let datagram = Datagram { header, body, updates: reader.rest };
+        let datagram = Datagram { header, body, update_bytes: reader.rest };
         // The updates are only validated here. `Datagram::updates` parses them again when they are applied.
         let mut updates = datagram.updates();
         while updates.try_next()?.is_some() {}
@@ -260,13 +260,13 @@ impl<'a> Datagram<'a> {
     }
 
     pub(super) fn has_no_updates(&self) -> bool {
-        self.updates.is_empty()
+        self.update_bytes.is_empty()
     }
 
     /// Returns the updates of known types, at most [`UPDATES_MAX`].
     pub(super) fn updates(&self) -> Updates<'a> {
         let base_generation = self.header.source_epoch.generation();
-        Updates { reader: Reader::new(self.updates), base_generation, remaining: UPDATES_MAX }
+        Updates { reader: Reader::new(self.update_bytes), base_generation, update_budget: UPDATES_MAX }
     }
 }
 
@@ -279,15 +279,15 @@ pub(super) struct Updates<'a> {
     /// Generation in the sender's epoch. The generations in the updates are encoded as differences from it.
     base_generation: u32,
     /// Number of updates that may still be read, of [`UPDATES_MAX`].
-    remaining: usize,
+    update_budget: usize,
 }
 
 impl<'a> Updates<'a> {
     /// Reads the next update of a known type, or returns `None` at the end.
     #[inline(always)]
     fn try_next(&mut self) -> Result<Option<Update<'a>>, Malformed> {
-        while !self.reader.rest.is_empty() && self.remaining > 0 {
-            self.remaining -= 1;
+        while !self.reader.rest.is_empty() && self.update_budget > 0 {
+            self.update_budget -= 1;
             if let Some(update) = self.reader.next_update(self.base_generation)? {
                 return Ok(Some(update));
             }
@@ -301,7 +301,7 @@ impl<'a> Iterator for Updates<'a> {
 
     #[inline(always)]
     fn next(&mut self) -> Option<Update<'a>> {
-        // `Datagram::read` has validated the updates, so there is no error.
+        // `Datagram::parse` has validated the updates, so there is no error.
         self.try_next().unwrap_or(None)
     }
 }
@@ -398,7 +398,7 @@ impl<'a> Reader<'a> {
             return Err(Malformed::Version);
         }
         Ok(Header {
-            cluster,
+            cluster_tag: cluster,
             kind: kind.ok_or(Malformed::Kind)?,
             is_settled: flags & FLAG_SETTLED != 0,
             has_lasting_backlog: flags & FLAG_LASTING_BACKLOG != 0,
@@ -490,7 +490,7 @@ impl Writer {
         header_bytes[..2].copy_from_slice(&MAGIC);
         header_bytes[2] = MAJOR_VERSION;
         header_bytes[3] = MINOR_VERSION;
-        header_bytes[4..8].copy_from_slice(&header.cluster);
+        header_bytes[4..8].copy_from_slice(&header.cluster_tag);
         header_bytes[KIND_OFFSET] = u8::try_from(header.kind.number()).expect("there are few kinds");
         header_bytes[9] = header.flags();
         header_bytes[10..18].copy_from_slice(&header.source.value().to_le_bytes());
@@ -521,7 +521,7 @@ impl Writer {
     }
 
     /// Appends an update if it fits. Returns whether it did.
-    pub(super) fn push(&mut self, update: &Update<'_>) -> bool {
+    pub(super) fn try_push(&mut self, update: &Update<'_>) -> bool {
         if self.update_count == UPDATES_MAX {
             return false;
         }

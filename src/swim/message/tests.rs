@@ -10,7 +10,7 @@ fn node(id: u64) -> NodeId {
 
 fn header(kind: Kind) -> Header {
     Header {
-        cluster: [1, 2, 3, 4],
+        cluster_tag: [1, 2, 3, 4],
         kind,
         is_settled: true,
         has_lasting_backlog: false,
@@ -40,7 +40,7 @@ fn record(id: u64, address: &str, metadata_version: u32) -> Record {
 fn written(kind: Kind, body: Body, updates: &[Update<'_>]) -> Vec<u8> {
     let mut writer = Writer::begin(Vec::new(), 1160, &header(kind), body);
     for update in updates {
-        assert!(writer.push(update));
+        assert!(writer.try_push(update));
     }
     writer.finish()
 }
@@ -65,7 +65,7 @@ fn datagram_round_trips() {
     ];
     for (kind, body) in bodies {
         let bytes = written(kind, body, &updates);
-        let datagram = Datagram::read(&bytes).unwrap();
+        let datagram = Datagram::parse(&bytes).unwrap();
         assert_eq!((datagram.header, datagram.body), (header(kind), body));
         assert_eq!(datagram.updates().collect::<Vec<_>>(), updates);
     }
@@ -91,7 +91,7 @@ fn truncated_datagram_has_no_effect() {
     let none = written(Kind::Nack, Body::PingReqResponse { target: node(1) }, &[]).len();
     for length in 0..bytes.len() {
         let is_whole = length == one || length == none;
-        assert_eq!(Datagram::read(&bytes[..length]).is_ok(), is_whole, "cut to {length} bytes");
+        assert_eq!(Datagram::parse(&bytes[..length]).is_ok(), is_whole, "cut to {length} bytes");
     }
 }
 
@@ -99,19 +99,19 @@ fn truncated_datagram_has_no_effect() {
 fn unknown_version_is_rejected_and_unknown_update_is_skipped() {
     let mut bytes = written(Kind::Ping, Body::Empty, &[]);
     bytes.extend_from_slice(&[77, 3, 1, 2, 3]);
-    let datagram = Datagram::read(&bytes).unwrap();
+    let datagram = Datagram::parse(&bytes).unwrap();
     assert_eq!(datagram.updates().count(), 0);
     bytes[2] = VERSION.0 + 1;
-    assert_eq!(Datagram::read(&bytes).unwrap_err(), Malformed::Version);
+    assert_eq!(Datagram::parse(&bytes).unwrap_err(), Malformed::Version);
     bytes[0] = 0;
-    assert_eq!(Datagram::read(&bytes).unwrap_err(), Malformed::Magic);
+    assert_eq!(Datagram::parse(&bytes).unwrap_err(), Malformed::Magic);
 }
 
 #[test]
 fn a_datagram_never_grows_beyond_its_budget() {
     let mut writer = Writer::begin(Vec::new(), 200, &header(Kind::Gossip), Body::Empty);
     let update = Update::Alive { record: record(1, "10.0.0.1:7", 0), metadata: None };
-    while writer.push(&update) {}
+    while writer.try_push(&update) {}
     assert!((176..=200).contains(&writer.finish().len()));
 }
 
@@ -126,8 +126,8 @@ fn each_kind_has_its_number() {
 fn writer_packs_no_more_updates_than_reader_accepts() {
     let mut writer = Writer::begin(Vec::new(), 60_000, &header(Kind::Gossip), Body::Empty);
     let update = Update::Dead { id: node(1), epoch: Epoch::new(1) };
-    while writer.push(&update) {}
-    assert_eq!(Datagram::read(&writer.finish()).unwrap().updates().count(), UPDATES_MAX);
+    while writer.try_push(&update) {}
+    assert_eq!(Datagram::parse(&writer.finish()).unwrap().updates().count(), UPDATES_MAX);
 }
 
 proptest! {
@@ -136,7 +136,7 @@ proptest! {
         let mut ours = written(Kind::Gossip, Body::Empty, &[]);
         ours.extend_from_slice(&bytes);
         for bytes in [bytes, ours] {
-            if let Ok(datagram) = Datagram::read(&bytes) {
+            if let Ok(datagram) = Datagram::parse(&bytes) {
                 let _ = datagram.updates().count();
             }
         }
@@ -146,6 +146,8 @@ proptest! {
 #[test]
 fn update_that_overflows_its_length_byte_is_not_written() {
     let mut writer = Writer::begin(Vec::new(), 1160, &header(Kind::Gossip), Body::Empty);
-    assert!(!writer.push(&Update::Alive { record: record(9, "10.0.0.9:1", 1), metadata: Some(&[7; 256]) }));
+    assert!(
+        !writer.try_push(&Update::Alive { record: record(9, "10.0.0.9:1", 1), metadata: Some(&[7; 256]) })
+    );
     assert_eq!(writer.finish(), written(Kind::Gossip, Body::Empty, &[]));
 }

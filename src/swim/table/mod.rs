@@ -212,8 +212,8 @@ impl Table {
         let since_seconds = 0;
         table.entries.push(Entry::of(own_record, State::Alive, since_seconds));
         table.set_details(MemberIndex::OWN, Details::of(own_record));
-        table.add_to_cells(MemberIndex::OWN);
-        table.toggle_in_hash(MemberIndex::OWN);
+        table.add_to_hash_table(MemberIndex::OWN);
+        table.toggle_in_membership_hash(MemberIndex::OWN);
         table
     }
 
@@ -241,7 +241,7 @@ impl Table {
     }
 
     /// Returns the index of the entry at `raw_index`, if it holds a live member other than this one.
-    pub(super) fn live_at(&self, raw_index: usize) -> Option<MemberIndex> {
+    pub(super) fn live_peer_at(&self, raw_index: usize) -> Option<MemberIndex> {
         let index = MemberIndex::new(raw_index);
         let entry = self.entry(index);
         let is_free = entry.id.is_none();
@@ -397,11 +397,11 @@ impl Table {
         self.set_details(index, Details::of(record));
         // The load factor of the hash table stays at most 4/5. Growing rehashes all entries, including the new one.
         if self.len() * 5 > self.cells.len() * 4 {
-            self.grow_cells();
+            self.grow_hash_table();
         } else {
-            self.add_to_cells(index);
+            self.add_to_hash_table(index);
         }
-        self.add_to_list(index, rng);
+        self.add_to_live_or_dead(index, rng);
         index
     }
 
@@ -417,11 +417,11 @@ impl Table {
         let old_state = self.entry(index).state;
         if old_state.is_live() {
             // This removes the old fingerprint. The new one is added below.
-            self.toggle_in_hash(index);
+            self.toggle_in_membership_hash(index);
         }
         let changes_liveness = old_state.is_live() != state.is_live();
         if changes_liveness {
-            self.remove_from_list(index);
+            self.remove_from_live_or_dead(index);
         }
         let entry = &mut self.entries[index.as_usize()];
         // A peer's record for the new epoch has yet to arrive.
@@ -434,9 +434,9 @@ impl Table {
             entry.since = now_seconds;
         }
         if changes_liveness {
-            self.add_to_list(index, rng);
+            self.add_to_live_or_dead(index, rng);
         } else if state.is_live() {
-            self.toggle_in_hash(index);
+            self.toggle_in_membership_hash(index);
         }
     }
 
@@ -453,10 +453,10 @@ impl Table {
         let changes_liveness = old_state.is_live() != state.is_live();
         if old_state.is_live() {
             // This removes the old fingerprint. The new one is added below.
-            self.toggle_in_hash(index);
+            self.toggle_in_membership_hash(index);
         }
         if changes_liveness {
-            self.remove_from_list(index);
+            self.remove_from_live_or_dead(index);
         }
         let old_zone = self.zone(index);
         self.set_details(index, Details::of(record));
@@ -465,9 +465,9 @@ impl Table {
         self.entries[index.as_usize()] =
             Entry { is_record_outdated: false, ..Entry::of(record, state, since_seconds) };
         if changes_liveness {
-            self.add_to_list(index, rng);
+            self.add_to_live_or_dead(index, rng);
         } else if state.is_live() {
-            self.toggle_in_hash(index);
+            self.toggle_in_membership_hash(index);
             if index != MemberIndex::OWN && old_zone != record.zone {
                 self.remove_from_zone(old_zone);
                 self.add_to_zone(record.zone);
@@ -478,8 +478,8 @@ impl Table {
     /// Removes a member that is not live. Its index is reused, so the caller must first drop any queued update about it.
     pub(super) fn remove(&mut self, index: MemberIndex) {
         assert!(!self.entry(index).state.is_live(), "only the dead are forgotten");
-        self.remove_from_list(index);
-        self.remove_from_cells(index);
+        self.remove_from_live_or_dead(index);
+        self.remove_from_hash_table(index);
         self.entries[index.as_usize()].id = None;
         self.free_indexes.push(index);
     }
@@ -505,7 +505,7 @@ impl Table {
     }
 
     /// Returns a random member that is dead or has left.
-    pub(super) fn random_dead(&self, rng: &mut Stream) -> Option<MemberIndex> {
+    pub(super) fn random_dead_or_left(&self, rng: &mut Stream) -> Option<MemberIndex> {
         (!self.dead.is_empty()).then(|| self.dead[random_position(rng, self.dead.len())])
     }
 
@@ -601,7 +601,7 @@ impl Table {
     }
 
     /// Adds a member to `live` or `dead`. A live one also enters the probe order, the membership hash and its zone's count.
-    fn add_to_list(&mut self, index: MemberIndex, rng: &mut Stream) {
+    fn add_to_live_or_dead(&mut self, index: MemberIndex, rng: &mut Stream) {
         if !self.entry(index).state.is_live() {
             self.set_list_position(index, self.dead.len());
             push_with_slow_growth(&mut self.dead, index);
@@ -615,12 +615,12 @@ impl Table {
             self.swap_live(last_position, self.unprobed_count);
             self.unprobed_count += 1;
         }
-        self.toggle_in_hash(index);
+        self.toggle_in_membership_hash(index);
         self.add_to_zone(self.zone(index));
     }
 
     /// Removes a member from `live` and its zone's count, or from `dead`. The caller updates the membership hash.
-    fn remove_from_list(&mut self, index: MemberIndex) {
+    fn remove_from_live_or_dead(&mut self, index: MemberIndex) {
         let mut position = self.list_position(index);
         if !self.entry(index).state.is_live() {
             self.dead.swap_remove(position);
@@ -663,7 +663,7 @@ impl Table {
     }
 
     /// XORs a member's fingerprint into the membership hash, which adds it if it is absent, and removes it otherwise.
-    fn toggle_in_hash(&mut self, index: MemberIndex) {
+    fn toggle_in_membership_hash(&mut self, index: MemberIndex) {
         let fingerprint = self.fingerprint(index);
         self.hash ^= fingerprint;
         let bucket = bucket_of(self.entries[index.as_usize()].id());
@@ -684,7 +684,7 @@ impl Table {
         cell & (self.cells.len() - 1)
     }
 
-    fn add_to_cells(&mut self, index: MemberIndex) {
+    fn add_to_hash_table(&mut self, index: MemberIndex) {
         let mut cell = self.home_cell(self.entries[index.as_usize()].id());
         while self.cells[cell].is_some() {
             cell = self.wrap_cell(cell + 1);
@@ -693,7 +693,7 @@ impl Table {
     }
 
     /// Removes a member from the hash table by backward-shift deletion, so that a search can stop at the first empty cell.
-    fn remove_from_cells(&mut self, index: MemberIndex) {
+    fn remove_from_hash_table(&mut self, index: MemberIndex) {
         let mut gap = self.home_cell(self.entries[index.as_usize()].id());
         while self.cells[gap] != Some(index) {
             gap = self.wrap_cell(gap + 1);
@@ -715,11 +715,11 @@ impl Table {
     }
 
     /// Doubles the hash table, and adds all entries to it.
-    fn grow_cells(&mut self) {
+    fn grow_hash_table(&mut self) {
         self.cells = vec![None; self.cells.len() * 2];
         for raw_index in 0..self.entries.len() {
             if self.entries[raw_index].id.is_some() {
-                self.add_to_cells(MemberIndex::new(raw_index));
+                self.add_to_hash_table(MemberIndex::new(raw_index));
             }
         }
     }

@@ -220,7 +220,7 @@ fn comparison(swim: &mut Swim) -> CallId {
 fn is_told(swim: &mut Swim, until: u64) -> bool {
     pass(swim, until).iter().any(|output| match output {
         Output::Datagram { to, bytes } if to.id == Some(node(2)) => {
-            let updates = Datagram::read(bytes).unwrap();
+            let updates = Datagram::parse(bytes).unwrap();
             updates.updates().any(|update| matches!(update, Update::Suspect { id, .. } if id == node(2)))
         }
         Output::Datagram { .. }
@@ -253,7 +253,7 @@ fn accusation_is_forwarded_despite_matching_membership_hash() {
 fn queue_of_accused_members_is_bounded() {
     let mut swim = member(2);
     for _ in 0..70_000 {
-        swim.queue_accusation(node(2), epoch(0));
+        swim.queue_accusation_to_accused(node(2), epoch(0));
     }
     assert_eq!(swim.syncing.queued_accusation_count(), 65_536);
 }

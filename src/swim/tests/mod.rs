@@ -72,7 +72,7 @@ fn started(config: Config, members: u64) -> Swim {
 
 fn header(from: u64, kind: Kind) -> Header {
     Header {
-        cluster: cluster_tag_of(&cluster()),
+        cluster_tag: cluster_tag_of(&cluster()),
         kind,
         is_settled: false,
         has_lasting_backlog: false,
@@ -88,7 +88,7 @@ fn header(from: u64, kind: Kind) -> Header {
 fn packed(header: &Header, updates: &[Update<'_>]) -> Vec<u8> {
     let mut writer = Writer::begin(Vec::new(), 1160, header, Body::Empty);
     for update in updates {
-        assert!(writer.push(update));
+        assert!(writer.try_push(update));
     }
     writer.finish()
 }
@@ -121,7 +121,7 @@ fn events(outputs: &[Output]) -> Vec<Event> {
 fn sent(outputs: &[Output]) -> Vec<(u64, Kind, Vec<Epoch>)> {
     let datagram = |output: &Output| match output {
         Output::Datagram { to, bytes } => {
-            let read = Datagram::read(bytes).unwrap();
+            let read = Datagram::parse(bytes).unwrap();
             let own = |update: Update<'_>| match update {
                 Update::Alive { record, .. } if record.id == node(1) => Some(record.epoch),
                 Update::Alive { .. } | Update::Suspect { .. } | Update::Dead { .. } | Update::Left { .. } => {
@@ -364,7 +364,7 @@ fn reused_address_makes_old_owner_suspect_with_minimum_timeout() {
     let mut swim = member(2);
     let outputs = pass(&mut swim, 1_000);
     let ping = outputs.iter().find_map(|output| match output {
-        Output::Datagram { bytes, .. } => Some(Datagram::read(bytes).unwrap().header.sequence),
+        Output::Datagram { bytes, .. } => Some(Datagram::parse(bytes).unwrap().header.sequence),
         Output::Event(_) | Output::Ask { .. } | Output::Answer { .. } | Output::Resolve(_) => None,
     });
     let wrong = Header { sequence: ping.unwrap(), ..header(9, Kind::WrongNode) };
@@ -440,7 +440,7 @@ fn dead_claim_for_unknown_member_blocks_stale_alive_claims() {
 fn malformed_forged_and_foreign_datagrams_are_counted_and_dropped() {
     let mut swim = member(3);
     let dead = Update::Dead { id: node(3), epoch: epoch(0) };
-    let foreign = Header { cluster: [0; 4], ..header(2, Kind::Ping) };
+    let foreign = Header { cluster_tag: [0; 4], ..header(2, Kind::Ping) };
     assert_eq!(hears_bytes(&mut swim, 10, 2, packed(&foreign, &[dead])), []);
     assert_eq!(hears_bytes(&mut swim, 11, 2, packed(&header(3, Kind::Ping), &[dead])), []);
     assert_eq!(hears_bytes(&mut swim, 12, 2, vec![0; 70_000]), []);
@@ -483,7 +483,7 @@ fn helper_forwards_ack_or_sends_nack() {
     let request = Writer::begin(Vec::new(), 1160, &asked, body).finish();
     let outputs = hears_bytes(&mut swim, 10, 2, request);
     let ping = outputs.iter().find_map(|output| match output {
-        Output::Datagram { bytes, .. } => Some(Datagram::read(bytes).unwrap().header),
+        Output::Datagram { bytes, .. } => Some(Datagram::parse(bytes).unwrap().header),
         Output::Event(_) | Output::Ask { .. } | Output::Answer { .. } | Output::Resolve(_) => None,
     });
     let ping = ping.unwrap();

@@ -16,10 +16,10 @@ use crate::cluster::storage::folder::SimFile;
 const FILE_BYTES_MAX: u64 = 1 << 32;
 
 /// A simulated `std::fs::File`. It also implements `std::os::unix::fs::FileExt`.
-pub struct File(Arc<Handle>);
+pub struct File(Arc<OpenFile>);
 
 /// An open file description, which the clones of a [`File`] share.
-struct Handle {
+struct OpenFile {
     volume: Volume,
     /// The normalized path under which the file was opened.
     path: String,
@@ -99,7 +99,7 @@ impl OpenOptions {
             None => return Err(path_error(ErrorKind::NotFound, &path)),
         };
         let contents = contents.map(|contents| Mutex::new(contents.keep_after_unlink()));
-        let handle = Handle { volume, path, contents, options: self.clone(), position: Mutex::new(0) };
+        let handle = OpenFile { volume, path, contents, options: self.clone(), position: Mutex::new(0) };
         let opened_file = File(Arc::new(handle));
         if self.truncate && existing_metadata.is_some() {
             opened_file.set_len(0)?;
@@ -146,7 +146,7 @@ impl File {
 
     /// Makes the content of a file durable, but not its name. For a directory, makes the names durable.
     pub fn sync_all(&self) -> io::Result<()> {
-        let Handle { volume, path, contents, .. } = &*self.0;
+        let OpenFile { volume, path, contents, .. } = &*self.0;
         match contents {
             Some(contents) => volume
                 .apply_change(ChangeKind::WriteOrSync, &format!("syncs {path}"), |_| lock(contents).sync()),
@@ -194,12 +194,12 @@ impl File {
         }
     }
 
-    fn contents(&self) -> io::Result<&Mutex<SimFile>> {
+    fn contents_unless_directory(&self) -> io::Result<&Mutex<SimFile>> {
         self.0.contents.as_ref().ok_or_else(|| path_error(ErrorKind::IsADirectory, &self.0.path))
     }
 
     fn readable_contents(&self) -> io::Result<&Mutex<SimFile>> {
-        let contents = self.contents()?;
+        let contents = self.contents_unless_directory()?;
         if !self.0.options.read {
             return Err(io::Error::other(format!("{} is not open for reading", self.0.path)));
         }
@@ -211,7 +211,7 @@ impl File {
         if end_offset > FILE_BYTES_MAX {
             return Err(path_error(ErrorKind::FileTooLarge, &self.0.path));
         }
-        let contents = self.contents()?;
+        let contents = self.contents_unless_directory()?;
         if !self.0.options.is_writable() {
             return Err(io::Error::other(format!("{} is not open for writing", self.0.path)));
         }

@@ -94,7 +94,7 @@ impl Volume {
     /// Returns the files of the host whose code is running.
     pub(super) fn current() -> io::Result<Volume> {
         let (context, kernel) = Context::current()?;
-        if kernel.id == TEST_HOST {
+        if kernel.host_id == TEST_HOST {
             let message = "the test has no disk; use files in the program of a host";
             return Err(io::Error::new(ErrorKind::Unsupported, message));
         }
@@ -111,10 +111,10 @@ impl Volume {
 
     /// Returns the metadata of a file or directory, or `None` if it does not exist.
     pub(super) fn lookup(&self, path: &str) -> io::Result<Option<Metadata>> {
-        if path == ROOT_PATH || self.folder.has(&format!("{path}/")) {
+        if path == ROOT_PATH || self.folder.has_file(&format!("{path}/")) {
             return Ok(Some(Metadata { length: None }));
         }
-        if !self.folder.has(path) {
+        if !self.folder.has_file(path) {
             return Ok(None);
         }
         Ok(Some(Metadata { length: Some(self.folder.open(path)?.length()?) }))
@@ -156,7 +156,7 @@ impl Volume {
     ) -> io::Result<()> {
         let Volume { context, kernel, folder, is_scratch } = self;
         let journal = &context.journal;
-        journal.unwind_if_interrupted();
+        journal.unwind_if_crashed();
         // The caller is a destructor that a crashed process would not have run, so the real disk must not change. The change still
         // seems to succeed, because an error could make the destructor panic while it unwinds.
         if self.has_caller_crashed() {
@@ -166,9 +166,9 @@ impl Volume {
         if journal.is_exiting() {
             return operation(folder);
         }
-        kernel.record_activity(journal.now());
+        kernel.record_activity(journal.now_ms());
         journal.update_tally(|tally| tally.file_change_count += 1);
-        let lane = program_lane(kernel.id);
+        let lane = program_lane(kernel.host_id);
         let triggered_crash_mode = kernel.record_file_change(kind == ChangeKind::Structural);
         if let Some(crash_mode) = triggered_crash_mode {
             // The process crashes during this change. Earlier operations are complete, and the crash mode decides how much of
@@ -176,21 +176,21 @@ impl Volume {
             kernel.complete_disk_operations();
             let _ = operation(folder);
             // Messages that the process has already sent leave the host, but its destructors must send nothing.
-            context.messages.flush(kernel.id);
-            context.connections.end_process(kernel.id, crash_mode);
+            context.messages.flush(kernel.host_id);
+            context.connections.end_process(kernel.host_id, crash_mode);
             context.site.network.datagrams.mute();
-            journal.interrupt_step(lane, &format!("the crash interrupts this: {description}"));
-            journal.unwind_if_interrupted();
+            journal.record_mid_step_crash(lane, &format!("the crash interrupts this: {description}"));
+            journal.unwind_if_crashed();
             // This is reached only if the task was already unwinding.
             return Ok(());
         }
         let result = operation(folder);
         match &result {
-            Ok(()) => journal.record_detail(lane, description),
+            Ok(()) => journal.record_frequent_event(lane, description),
             Err(error) => {
                 // Count the error as an effect of the disk fault that has caused it, if there is one.
-                lock(&context.site.node_faults).attribute_write_failure(kernel.id);
-                journal.record_detail(lane, &format!("{description}: {error}"));
+                lock(&context.site.node_faults).attribute_write_failure(kernel.host_id);
+                journal.record_frequent_event(lane, &format!("{description}: {error}"));
             }
         }
         result

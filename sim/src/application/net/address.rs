@@ -33,7 +33,7 @@ pub(super) fn resolve(address: &impl ToSocketAddrs) -> io::Result<SocketAddr> {
 
 /// Checks that a host can bind a socket to an address.
 pub(super) fn check_bindable(context: &Context, host: u64, address: SocketAddr) -> io::Result<()> {
-    if context.host_at(host, address.ip()) == Some(host) {
+    if context.host_reached_from(host, address.ip()) == Some(host) {
         return Ok(());
     }
     let text = format!("{} is not an address of this host; bind to 0.0.0.0", address.ip());

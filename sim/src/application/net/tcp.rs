@@ -33,8 +33,8 @@ impl TcpListener {
     pub async fn bind<A: ToSocketAddrs>(address: A) -> io::Result<TcpListener> {
         let address = resolve(&address)?;
         let (context, kernel) = Context::current()?;
-        check_bindable(&context, kernel.id, address)?;
-        let (id, address) = context.connections.listen(kernel.id, address)?;
+        check_bindable(&context, kernel.host_id, address)?;
+        let (id, address) = context.connections.listen(kernel.host_id, address)?;
         Ok(TcpListener { context, id, address })
     }
 
@@ -49,7 +49,7 @@ impl TcpListener {
 
     /// Polls for a connection, like [`accept`](Self::accept).
     pub fn poll_accept(&self, cx: &mut task::Context<'_>) -> Poll<io::Result<(TcpStream, SocketAddr)>> {
-        self.context.journal.unwind_if_interrupted();
+        self.context.journal.unwind_if_crashed();
         let endpoint = task::ready!(self.context.connections.poll_accept(self.id, cx))?;
         Poll::Ready(Ok((TcpStream { context: Arc::clone(&self.context), endpoint }, endpoint.peer_address)))
     }
@@ -87,13 +87,13 @@ impl TcpStream {
     pub async fn connect<A: ToSocketAddrs>(address: A) -> io::Result<TcpStream> {
         let peer_address = resolve(&address)?;
         let (context, kernel) = Context::current()?;
-        let peer_host = context.host_at(kernel.id, peer_address.ip()).ok_or_else(|| {
+        let peer_host = context.host_reached_from(kernel.host_id, peer_address.ip()).ok_or_else(|| {
             io::Error::new(
                 ErrorKind::HostUnreachable,
                 format!("no simulated host has the address {}", peer_address.ip()),
             )
         })?;
-        let endpoint = context.connections.connect(kernel.id, peer_host, peer_address);
+        let endpoint = context.connections.connect(kernel.host_id, peer_host, peer_address);
         // The stream exists before the handshake, so that its destructor closes the socket if this fails or is cancelled.
         let stream = TcpStream { context, endpoint };
         poll_fn(|cx| stream.context.connections.poll_connected(stream.endpoint.id, cx)).await?;
@@ -124,20 +124,20 @@ impl TcpStream {
     }
 
     fn poll_receive(&self, cx: &task::Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        self.context.journal.unwind_if_interrupted();
+        self.context.journal.unwind_if_crashed();
         self.context.connections.poll_read(self.endpoint.id, cx, buffer)
     }
 
     fn poll_send(&self, cx: &task::Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.context.journal.unwind_if_interrupted();
+        self.context.journal.unwind_if_crashed();
         // Random faults prefer hosts with recent activity.
         let kernel = self.context.kernel(self.endpoint.id.host);
-        kernel.record_activity(self.context.journal.now());
+        kernel.record_activity(self.context.journal.now_ms());
         self.context.connections.poll_write(self.endpoint.id, cx, bytes)
     }
 
-    fn shut_down(&self) {
-        self.context.connections.shut_down(self.endpoint.id);
+    fn shut_down_write(&self) {
+        self.context.connections.shut_down_write(self.endpoint.id);
     }
 }
 
@@ -177,7 +177,7 @@ impl AsyncWrite for TcpStream {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _cx: &mut task::Context<'_>) -> Poll<io::Result<()>> {
-        self.shut_down();
+        self.shut_down_write();
         Poll::Ready(Ok(()))
     }
 }
@@ -210,13 +210,13 @@ impl AsyncWrite for OwnedWriteHalf {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _cx: &mut task::Context<'_>) -> Poll<io::Result<()>> {
-        self.0.shut_down();
+        self.0.shut_down_write();
         Poll::Ready(Ok(()))
     }
 }
 
 impl Drop for OwnedWriteHalf {
     fn drop(&mut self) {
-        self.0.shut_down();
+        self.0.shut_down_write();
     }
 }

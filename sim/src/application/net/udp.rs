@@ -43,7 +43,7 @@ impl UdpSocket {
     pub async fn bind<A: ToSocketAddrs>(address: A) -> io::Result<UdpSocket> {
         let mut address = resolve(&address)?;
         let (context, kernel) = Context::current()?;
-        let host = kernel.id;
+        let host = kernel.host_id;
         check_bindable(&context, host, address)?;
         let socket =
             SimSocket::bind(ip_address(host), address.port(), context.site.network.datagrams.clone())?;
@@ -106,10 +106,10 @@ impl UdpSocket {
             let text = format!("a datagram has at most {DATAGRAM_BYTES_MAX} bytes, not {}", datagram.len());
             return Err(io::Error::new(ErrorKind::InvalidInput, text));
         }
-        self.context.journal.unwind_if_interrupted();
-        let now_ms = self.context.journal.now();
+        self.context.journal.unwind_if_crashed();
+        let now_ms = self.context.journal.now_ms();
         self.context.kernel(self.host).record_activity(now_ms);
-        let target_host = self.context.host_at(self.host, target.ip());
+        let target_host = self.context.host_reached_from(self.host, target.ip());
         if target_host == Some(self.host) {
             // The loopback interface has no faults, and delivers in the next millisecond.
             let from = SocketAddr::new(target.ip(), self.local_address.port());

@@ -101,7 +101,7 @@ fn test_mutant(
     stored_witness: Option<&Witness>,
     arguments: &Arguments,
 ) -> Result<Witness, String> {
-    let result = detect(runner, mutant, stored_witness, arguments)?;
+    let result = find_failing_run(runner, mutant, stored_witness, arguments)?;
     let Some(witness) = Witness::from_result(mutant, &result) else {
         if !arguments.check {
             return Err(format!("it survives {} seeds, and breaks the rule: {}", result.seeds, mutant.rule));
@@ -149,7 +149,7 @@ fn print_ablation(runner: &Runner<'_>, mutant: &Mutant, witness: &Scenario) -> R
 
 /// Looks for a run that fails with a mutant, the cheapest candidates first. `--check` tries only the stored witness, and
 /// `--cost` only new seeds.
-fn detect(
+fn find_failing_run(
     runner: &Runner<'_>,
     mutant: &Mutant,
     stored_witness: Option<&Witness>,

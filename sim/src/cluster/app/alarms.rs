@@ -63,7 +63,7 @@ impl Alarms {
     }
 
     /// Checks that the timer has never fired while no alarm was due.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    pub(crate) fn check_none_rang_early(&self) -> Result<(), String> {
         if self.has_rung_early {
             return Err("a timer has fired before its deadline".to_owned());
         }

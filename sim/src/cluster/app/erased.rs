@@ -18,15 +18,15 @@ use crate::kit::linearizability::RegisterCall;
 
 /// Any application, behind a trait object.
 #[derive(Clone)]
-pub(crate) struct Erased<'a> {
+pub(crate) struct ErasedApplication<'a> {
     app: Rc<dyn DynApplication<'a> + 'a>,
 }
 
-impl<'a> Erased<'a> {
-    pub(crate) fn new(app: impl Application + 'a) -> Erased<'a> {
+impl<'a> ErasedApplication<'a> {
+    pub(crate) fn new(app: impl Application + 'a) -> ErasedApplication<'a> {
         // `DynApplication` is implemented for the inner `Rc`, which the state machines and memories share.
         let typed_app = Rc::new(app);
-        Erased { app: Rc::new(typed_app) }
+        ErasedApplication { app: Rc::new(typed_app) }
     }
 }
 
@@ -63,7 +63,7 @@ macro_rules! untyped_methods {
 
 // A method that is not forwarded would silently use the trait's default instead of the application's own.
 #[deny(clippy::missing_trait_methods)]
-impl<'a> Application for Erased<'a> {
+impl<'a> Application for ErasedApplication<'a> {
     type Machine = ErasedMachine<'a>;
     /// `None` before the first call of the client.
     type Memory = Option<Box<dyn DynMemory<'a> + 'a>>;
@@ -145,7 +145,7 @@ struct WithApp<A, T> {
     value: T,
 }
 
-/// The state machine of [`Erased`]. `IndirectMachine` implements [`StateMachine`] for a pointer to one.
+/// The state machine of [`ErasedApplication`]. `IndirectMachine` implements [`StateMachine`] for a pointer to one.
 type ErasedMachine<'a> = IndirectMachine<BoxedMachine<'a>>;
 
 fn erase_machine<'a, A: Application + 'a>(app: &Rc<A>, machine: A::Machine) -> ErasedMachine<'a> {

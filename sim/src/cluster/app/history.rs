@@ -78,7 +78,7 @@ pub struct History {
 
 impl History {
     /// Records that a client has sent a call.
-    pub fn call(&mut self, ticket: Ticket, call: Call, now_ns: u64) {
+    pub fn record_call(&mut self, ticket: Ticket, call: Call, now_ns: u64) {
         self.operation_indexes.insert(ticket, self.operations.len());
         self.operations.push(Operation {
             ticket,
@@ -90,7 +90,7 @@ impl History {
     }
 
     /// Records the outcome of a call. Ignores an unknown ticket.
-    pub fn end(&mut self, ticket: Ticket, now_ns: u64, outcome: Outcome) {
+    pub fn record_outcome(&mut self, ticket: Ticket, now_ns: u64, outcome: Outcome) {
         let Some(operation_index) = self.operation_indexes.get(&ticket) else { return };
         let operation = &mut self.operations[*operation_index];
         operation.returned_ns = Some(now_ns);
@@ -125,9 +125,9 @@ impl History {
     /// # Errors
     ///
     /// Returns an error if writing to `out` fails.
-    pub fn write<A: Application>(&self, app: &A, out: &mut impl Write) -> io::Result<()> {
+    pub fn write_json_lines<A: Application>(&self, app: &A, out: &mut impl Write) -> io::Result<()> {
         for operation in &self.operations {
-            serde_json::to_writer(&mut *out, &JsonLine::of(app, operation))?;
+            serde_json::to_writer(&mut *out, &JsonLine::from_operation(app, operation))?;
             out.write_all(b"\n")?;
         }
         Ok(())
@@ -152,7 +152,7 @@ struct JsonLine {
 }
 
 impl JsonLine {
-    fn of<A: Application>(app: &A, operation: &Operation) -> JsonLine {
+    fn from_operation<A: Application>(app: &A, operation: &Operation) -> JsonLine {
         let (answer, log_index, outcome) = match &operation.outcome {
             Outcome::Done { index, answer } => (Some(answer), Some(index.value()), "ok"),
             Outcome::Failed { .. } => (None, None, "fail"),
@@ -240,14 +240,14 @@ mod tests {
         let put = Command::Put { key: key.clone(), value: Bytes::from("v") }.encode();
         let get = Command::Get { key }.encode();
         let ticket = |operation| Ticket { client: 3, operation };
-        history.call(ticket(1), Call::Command(put.clone()), 10);
-        history.call(ticket(2), Call::Command(get.clone()), 30);
+        history.record_call(ticket(1), Call::Command(put.clone()), 10);
+        history.record_call(ticket(2), Call::Command(get.clone()), 30);
         let mut map = KeyValue::default();
         map.apply(LogIndex::new(2), &put);
         let answer = map.apply(LogIndex::new(3), &get);
-        history.end(ticket(2), 40, Outcome::Done { index: LogIndex::new(3), answer });
+        history.record_outcome(ticket(2), 40, Outcome::Done { index: LogIndex::new(3), answer });
         let mut text = Vec::new();
-        history.write(&DefaultApp::new(&Shape::light(1)), &mut text).unwrap();
+        history.write_json_lines(&DefaultApp::new(&Shape::light(1)), &mut text).unwrap();
         let expected = concat!(
             r#"{"client":3,"op":"write","key":"k7","value":"v","result":null,"call":10,"return":null,"outcome":"unknown","position":null}"#,
             "\n",

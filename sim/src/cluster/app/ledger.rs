@@ -140,8 +140,8 @@ impl<const RELEASE: u16> Ledger<RELEASE> {
     /// # Errors
     ///
     /// Describes what is wrong.
-    pub fn audit(&self) -> Result<(), String> {
-        self.alarms.check()?;
+    pub fn check_invariants(&self) -> Result<(), String> {
+        self.alarms.check_none_rang_early()?;
         if self.cached_deposited != Some(self.deposited) {
             return Err(format!(
                 "the cache of the ledger has {:?} instead of {}",

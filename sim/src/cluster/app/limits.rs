@@ -23,7 +23,7 @@ struct LimitChange {
 
 impl LimitsByIndex {
     /// Sets the limits of all entries that no replica has applied yet.
-    pub(crate) fn change(&mut self, limits: Knobs) {
+    pub(crate) fn set_for_unapplied_entries(&mut self, limits: Knobs) {
         self.changes.push(LimitChange { after: self.applied_index_max, limits });
     }
 

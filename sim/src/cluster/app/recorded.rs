@@ -35,8 +35,8 @@ pub(crate) struct MachineStatus {
     pub(crate) is_on_node_task: bool,
     /// Source location of the first call from the node's task while the state machine is offloaded, which is a violation.
     blocking_call_location: Option<&'static Location<'static>>,
-    /// Whether the state machine has restored a snapshot since the last [`Recorded::take_restored`].
-    has_restored: bool,
+    /// Whether the state machine has restored a snapshot since the last [`Recorded::take_unreported_restore`].
+    has_unreported_restore: bool,
     /// The last result of `next_deadline`.
     reported_deadline: Option<Duration>,
 }
@@ -50,7 +50,7 @@ pub(crate) fn poison_command() -> Bytes {
 pub struct Recorded<M> {
     machine: M,
     /// Applied commands, or `None` if recording is off.
-    executed: Option<RefCell<Vec<Executed>>>,
+    executed_commands: Option<RefCell<Vec<Executed>>>,
     /// Ended sessions that the checkers have not taken yet. It stays empty if recording is off.
     ended_sessions: RefCell<Vec<SessionEnd>>,
     /// The calls that have changed the state, which the checkers replay to verify a state on disk. `None` for a state in memory.
@@ -58,7 +58,7 @@ pub struct Recorded<M> {
     /// How often the state machine has diverged at the [`divergence_probe`]. `None` while the fault `divergence` is inactive.
     divergence_count: Cell<Option<u64>>,
     /// Whether optional methods such as `freeze` and `grows` use the trait's defaults instead of those of `machine`.
-    has_default_methods: bool,
+    uses_default_methods: bool,
     /// Whether simulated clients prefix their commands with tickets.
     has_tickets: bool,
     /// Checks how the node encodes the state at the log indexes where the nodes compare their states.
@@ -68,7 +68,7 @@ pub struct Recorded<M> {
     /// a wrong result instead.
     silent_command: RefCell<Option<Bytes>>,
     /// The size limits of the replicated state at each log index; `None` if they never change during the run.
-    limits: Option<Arc<Mutex<LimitsByIndex>>>,
+    limits_by_index: Option<Arc<Mutex<LimitsByIndex>>>,
 }
 
 /// Returns the command at which a state machine diverges during the fault `divergence`. No client depends on its result.
@@ -133,16 +133,16 @@ impl<M> Recorded<M> {
     pub fn new(machine: M, is_recording: bool) -> Recorded<M> {
         Recorded {
             machine,
-            executed: is_recording.then(RefCell::default),
+            executed_commands: is_recording.then(RefCell::default),
             ended_sessions: RefCell::default(),
             changes: None,
             divergence_count: Cell::new(None),
-            has_default_methods: false,
+            uses_default_methods: false,
             has_tickets: true,
             comparison_checker: RefCell::default(),
             status: Cell::default(),
             silent_command: RefCell::default(),
-            limits: None,
+            limits_by_index: None,
         }
     }
 
@@ -156,16 +156,16 @@ impl<M> Recorded<M> {
     pub fn with_wrapper_state_of(self, other: &Recorded<M>) -> Recorded<M> {
         Recorded {
             machine: self.machine,
-            executed: other.executed.clone(),
+            executed_commands: other.executed_commands.clone(),
             ended_sessions: other.ended_sessions.clone(),
             changes: other.changes.clone(),
             divergence_count: other.divergence_count.clone(),
-            has_default_methods: other.has_default_methods,
+            uses_default_methods: other.uses_default_methods,
             has_tickets: other.has_tickets,
             comparison_checker: other.comparison_checker.clone(),
             status: other.status.clone(),
             silent_command: other.silent_command.clone(),
-            limits: other.limits.clone(),
+            limits_by_index: other.limits_by_index.clone(),
         }
     }
 
@@ -173,7 +173,7 @@ impl<M> Recorded<M> {
     pub(crate) fn with_default_methods(self, uses_defaults: bool) -> Recorded<M> {
         // Changes are recorded only for a state on disk.
         let is_in_memory = self.changes.is_none();
-        Recorded { has_default_methods: uses_defaults && is_in_memory, ..self }
+        Recorded { uses_default_methods: uses_defaults && is_in_memory, ..self }
     }
 
     /// Passes all commands on unchanged, because they come from an application that knows no tickets.
@@ -183,12 +183,12 @@ impl<M> Recorded<M> {
 
     /// Applies each entry under the limits for its index, which all nodes must share.
     pub(crate) fn with_limits(self, limits: Arc<Mutex<LimitsByIndex>>) -> Recorded<M> {
-        Recorded { limits: Some(limits), ..self }
+        Recorded { limits_by_index: Some(limits), ..self }
     }
 
     /// Puts the limits for an entry into effect until the returned guard is dropped.
     fn enter_limits(&self, context: &Context) -> Option<Scope> {
-        let limits = self.limits.as_ref()?;
+        let limits = self.limits_by_index.as_ref()?;
         Some(lock(limits).at(context.index).enter())
     }
 
@@ -217,14 +217,14 @@ impl<M> Recorded<M> {
     }
 
     /// Returns whether the state machine has restored a snapshot that the checkers do not know of yet.
-    pub(crate) fn has_restored(&self) -> bool {
-        self.status.get().has_restored
+    pub(crate) fn has_unreported_restore(&self) -> bool {
+        self.status.get().has_unreported_restore
     }
 
     /// Returns [`has_restored`](Self::has_restored), and resets it.
-    pub(crate) fn take_restored(&self) -> bool {
-        let has_restored = self.status.get().has_restored;
-        self.update_status(|status| status.has_restored = false);
+    pub(crate) fn take_unreported_restore(&self) -> bool {
+        let has_restored = self.status.get().has_unreported_restore;
+        self.update_status(|status| status.has_unreported_restore = false);
         has_restored
     }
 
@@ -266,7 +266,7 @@ impl<M> Recorded<M> {
 
     /// Removes and returns the recorded commands.
     pub fn take_executed(&self) -> Vec<Executed> {
-        self.executed.as_ref().map(RefCell::take).unwrap_or_default()
+        self.executed_commands.as_ref().map(RefCell::take).unwrap_or_default()
     }
 
     /// Removes and returns the recorded ends of sessions.
@@ -308,9 +308,13 @@ impl<M: StateMachine> StateMachine for RequiredMethodsOnly<'_, M> {
 }
 
 impl<M: StateMachine> Recorded<M> {
-    /// Calls an optional method of the state machine, or the trait's default if `has_default_methods` is set.
+    /// Calls an optional method of the state machine, or the trait's default if `uses_default_methods` is set.
     fn call_optional_method<T>(&self, call: impl FnOnce(&dyn StateMachine) -> T) -> T {
-        if self.has_default_methods { call(&RequiredMethodsOnly(&self.machine)) } else { call(&self.machine) }
+        if self.uses_default_methods {
+            call(&RequiredMethodsOnly(&self.machine))
+        } else {
+            call(&self.machine)
+        }
     }
 
     /// Returns a wrong result for the [`divergence_probe`], or changes the state silently and returns the correct `answer`.
@@ -385,7 +389,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
         // Recorded first, because a command can reach the disk even if the database then reports an error.
         self.record_change(context, || Change::Command(Bytes::copy_from_slice(bare_command)));
         let answer = self.machine.try_apply(context, bare_command)?;
-        if let Some(executed) = &self.executed {
+        if let Some(executed) = &self.executed_commands {
             let index = context.index;
             let version = context.version;
             let command = Bytes::copy_from_slice(command);
@@ -432,7 +436,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
         self.record_change(context, || Change::SessionEnd(session));
         let _limits_guard = self.enter_limits(context);
         self.machine.session_ended(context, session);
-        let is_recording = self.executed.is_some();
+        let is_recording = self.executed_commands.is_some();
         if is_recording {
             self.ended_sessions.borrow_mut().push(SessionEnd { session, index: context.index });
         }
@@ -513,7 +517,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
             return Err(RestoreError(INJECTED_FAULT_MESSAGE.to_owned()));
         }
         self.machine.restore_as(version, snapshot)?;
-        self.update_status(|status| status.has_restored = true);
+        self.update_status(|status| status.has_unreported_restore = true);
         Ok(())
     }
 }

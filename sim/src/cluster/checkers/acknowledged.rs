@@ -3,7 +3,7 @@
 //! A command with an unknown outcome may be committed or not. State machine safety checks that no command is applied
 //! twice, since no two commands are equal.
 
-use super::{Rule, StateMachineSafety, Verdict, broken};
+use super::{Rule, StateMachineSafety, Verdict, violated};
 use crate::cluster::app::Call;
 use crate::cluster::app::history::{History, Outcome};
 
@@ -19,14 +19,14 @@ pub(super) fn check(history: &History, commands: &StateMachineSafety) -> Verdict
                     "{:?} was acknowledged at index {index}, but was executed at {applied_index:?}",
                     operation.ticket
                 );
-                return broken(Rule::Acknowledged, description);
+                return violated(Rule::Acknowledged, description);
             }
             Outcome::Failed { reason } if applied_index.is_some() => {
                 let description = format!(
                     "{:?} failed ({reason}), but was executed at {applied_index:?}",
                     operation.ticket
                 );
-                return broken(Rule::Acknowledged, description);
+                return violated(Rule::Acknowledged, description);
             }
             Outcome::Done { .. } | Outcome::Failed { .. } | Outcome::Unknown => {}
         }
@@ -49,8 +49,8 @@ mod tests {
             commands.executes(1, LogIndex::new(index), ticket.wrap(&command), "").unwrap();
         }
         let mut history = History::default();
-        history.call(ticket, Call::Command(command), 1);
-        history.end(ticket, 2, outcome);
+        history.record_call(ticket, Call::Command(command), 1);
+        history.record_outcome(ticket, 2, outcome);
         super::check(&history, &commands)
     }
 

@@ -5,7 +5,7 @@
 
 use rivven_cluster::id::LogIndex;
 
-use super::{Rule, Verdict, WatchResponse, broken};
+use super::{Rule, Verdict, WatchResponse, violated};
 
 /// Checks that no watch and no session continues across the last loss.
 #[derive(Default)]
@@ -34,7 +34,7 @@ impl AfterLoss {
                 "watch {watch_id} goes on from index {resume_index}, before a loss, to {}",
                 changes.until
             );
-            return broken(Rule::Watches, description);
+            return violated(Rule::Watches, description);
         }
         Ok(())
     }
@@ -47,7 +47,7 @@ impl AfterLoss {
             let description = format!(
                 "session {session} is older than a loss, and still executed a command at index {executed_at}"
             );
-            return broken(Rule::Leases, description);
+            return violated(Rule::Leases, description);
         }
         Ok(())
     }

@@ -15,7 +15,7 @@ use rivven_cluster::session::Proposal;
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::Instant;
 
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 
 /// Time for which a client distrusts a node after an attempt on that node has failed or was abandoned.
 const SUSPICION_WINDOW: Duration = Duration::from_secs(5);
@@ -29,7 +29,7 @@ pub struct Attempts {
     local_node: Option<PeerName>,
     last_attempt: Option<Attempt>,
     /// Time at which each attempt of the present request was sent.
-    sent_at: SortedMap<AttemptId, Instant>,
+    send_times: SortedMap<AttemptId, Instant>,
     /// Send time of the attempt that has got the latest response. That may be an earlier attempt than `last_attempt`.
     answered_attempt_sent_at: Instant,
     /// The redirect that the last attempt got.
@@ -88,7 +88,7 @@ impl Attempts {
     /// Checks an attempt that the client sends. `id` is the number of the request and the number of the attempt.
     pub fn on_send(&mut self, now: Instant, id: (u64, u64), to: &PeerName, request: &Request) -> Verdict {
         let id = AttemptId::from(id);
-        self.abandon(now);
+        self.abandon_last_attempt(now);
         let happened_within =
             |window, event_at: Option<&Instant>| event_at.is_some_and(|event_at| now < *event_at + window);
         let is_retry = id.attempt > 1;
@@ -107,8 +107,8 @@ impl Attempts {
         let is_to_local_node = self.local_node.as_ref() == Some(to);
         let is_local_shortcut = is_first_query_attempt && is_to_local_node && self.prefers_remote_node;
         self.last_attempt = Some(Attempt { id, to: to.clone(), is_pending: true, is_local_shortcut });
-        self.sent_at.retain(|earlier_id, _| earlier_id.request == id.request);
-        self.sent_at.insert(id, now);
+        self.send_times.retain(|earlier_id, _| earlier_id.request == id.request);
+        self.send_times.insert(id, now);
         self.track_session(request)?;
         let has_remote_node_just_failed =
             happened_within(RECENT_FAILURE_WINDOW, self.remote_failed_at.get(to));
@@ -123,7 +123,7 @@ impl Attempts {
         } else {
             return Ok(());
         };
-        broken(Rule::Clients, format!("a client {description}: {to}"))
+        violated(Rule::Clients, format!("a client {description}: {to}"))
     }
 
     /// Records the session that a request opens or uses, and checks that a renewal does not wait behind its commands.
@@ -137,7 +137,7 @@ impl Attempts {
             // commands only if it has the sequence number `RENEWAL`.
             let is_renewal = command.is_empty();
             if is_renewal && ticket.number != Numbers::RENEWAL {
-                return broken(
+                return violated(
                     Rule::Clients,
                     "a renewal queues up with the commands of its session".to_owned(),
                 );
@@ -147,7 +147,7 @@ impl Attempts {
     }
 
     /// Records that the client no longer waits for its last attempt, if that is still pending.
-    pub fn abandon(&mut self, now: Instant) {
+    pub fn abandon_last_attempt(&mut self, now: Instant) {
         if let Some(last_attempt) = &mut self.last_attempt
             && last_attempt.is_pending
         {
@@ -160,7 +160,7 @@ impl Attempts {
     /// Records the outcome of an attempt, before the client handles it. `id` is as in [`Self::on_send`].
     pub fn on_response(&mut self, now: Instant, id: (u64, u64), outcome: &Result<Reply, Failure>) {
         let id = AttemptId::from(id);
-        if let Some(sent_at) = self.sent_at.get(&id) {
+        if let Some(sent_at) = self.send_times.get(&id) {
             self.answered_attempt_sent_at = *sent_at;
         }
         let Some(last_attempt) = &mut self.last_attempt else { return };
@@ -197,7 +197,7 @@ impl Attempts {
         result: &Result<Reply, ClientError>,
         client: &ClientMachine,
     ) -> Verdict {
-        self.abandon(now);
+        self.abandon_last_attempt(now);
         if let Ok(Reply::Opened { session }) = result {
             self.session_lifetimes.insert(*session, self.requested_lifetime);
             self.session = Some(*session);
@@ -213,7 +213,7 @@ impl Attempts {
         // A client relies on nine tenths of the lifetime.
         let expected_lease_end = self.answered_attempt_sent_at + *lifetime / 10 * 9;
         if lease_end != expected_lease_end {
-            return broken(
+            return violated(
                 Rule::Leases,
                 format!("a client relies on its lease until {lease_end:?}, not {expected_lease_end:?}"),
             );

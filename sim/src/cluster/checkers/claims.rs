@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use rivven_cluster::raft::{BIRTH, Entry};
 
-use super::model::{Claim, Replayed, State, Topics, When};
+use super::model::{Claim, DerivedState, State, Topics, When};
 use super::{Checkers, Exemption, Restored, Rule};
 
 impl Checkers {
@@ -16,19 +16,19 @@ impl Checkers {
         // The model has no state until the first entry, which follows the position `BIRTH`.
         let is_checkable = match claim.when {
             When::At(index) => index > BIRTH.index,
-            When::Since(_) | When::InBranchOf(_) => self.last_index > BIRTH.index,
+            When::Since(_) | When::InBranchOf(_) => self.highest_log_index > BIRTH.index,
             // A claim that no state may satisfy needs none.
             When::Never => true,
         };
         if !is_checkable {
-            self.exempt(Exemption::UncheckedRead);
+            self.record_exemption(Exemption::UncheckedRead);
         } else if let Some(model) = &mut self.model {
-            model.record_claim(claim, self.last_index);
+            model.record_claim(claim, self.highest_log_index);
         }
     }
 
     /// Claims that a restored backup has the topics that existed at its last index. It may lack those that were deleted since.
-    pub(super) fn claim_backup(&mut self, restored: &Restored) {
+    pub(super) fn defer_backup_topics_check(&mut self, restored: &Restored) {
         let backup_topics = Topics::of(&restored.metadata);
         let description = format!("a backup has {backup_topics:?}");
         let Some(current_topics) = self.replayed_log.metadata().map(Topics::of) else { return };
@@ -46,10 +46,10 @@ impl Checkers {
     /// Applies a committed entry to the model. Call it after `replayed_log` has applied the entry.
     pub(super) fn advance_model(&mut self, entry: Entry) {
         let Some(model) = &mut self.model else { return };
-        let replayed = Replayed {
+        let replayed = DerivedState {
             cluster_state: self.replayed_log.state_at(entry.at.index),
             metadata_command: self.replayed_log.last_metadata_command(),
-            members: self.committed.members_at(entry.at.index),
+            members: self.committed_log.members_at(entry.at.index),
             coordination: self.coordination.as_ref(),
         };
         let verdict = model.on_commit(entry, &replayed);
@@ -57,13 +57,13 @@ impl Checkers {
     }
 
     /// Checks the claims about a branch of the log that has ended.
-    pub(super) fn check_claims(&mut self) {
+    pub(super) fn check_results_against_model(&mut self) {
         let Some(model) = &mut self.model else { return };
-        for verdict in model.check(&self.applied_commands) {
+        for verdict in model.check_claims(&self.applied_commands) {
             match verdict {
                 Some(verdict) => self.record_check(Rule::Model, verdict),
                 // The claim depends on a state that the model lacks.
-                None => self.exempt(Exemption::IncompleteLog),
+                None => self.record_exemption(Exemption::IncompleteLog),
             }
         }
     }

@@ -15,8 +15,8 @@ use rivven_cluster::raft::{Body, Content, Message, Position, Role};
 use rivven_cluster::session::{LEASES, time_in};
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::leases::lifetime_in;
-use super::{Rule, Verdict, broken};
+use super::leases::opened_session_lifetime;
+use super::{Rule, Verdict, violated};
 
 /// Tolerance for the rounding of cluster time.
 const ROUNDING_TOLERANCE: Duration = Duration::from_millis(10);
@@ -101,9 +101,9 @@ pub struct ClusterTime {
     /// Real time at which the log of the leader of a term first reached an index.
     append_times: SortedMap<(Term, LogIndex), Duration>,
     /// Highest cluster time of any committed entry.
-    cluster_time: Duration,
+    highest_cluster_time: Duration,
     /// The entry whose cluster time is furthest behind real time.
-    most_lagging: Option<EntryLag>,
+    most_lagging_entry: Option<EntryLag>,
     /// The current idle period of each node.
     follower_idle_periods: SortedMap<u64, FollowerIdlePeriod>,
     /// Time that the leader of each term must add to the cluster time of its last entry before the election.
@@ -113,13 +113,13 @@ pub struct ClusterTime {
     /// Real time at which `last_timed_entry` was appended. If that append was not observed, the previous value stays.
     last_timed_entry_appended_at: Duration,
     /// Start of the period of real time that the last verdict covers. A clock fault in that period excuses a violation.
-    pub(super) measured_since: Duration,
+    pub(super) checked_period_start: Duration,
     /// Whether a session that outlasts the run is open, so that a deadline is always pending.
     has_long_session: bool,
     /// The leader's current idle period.
-    leader_idle: LeaderIdlePeriod,
+    leader_idle_period: LeaderIdlePeriod,
     /// The longest idle period of a leader since `last_timed_entry` was committed.
-    longest_leader_idle: LeaderIdlePeriod,
+    longest_leader_idle_period: LeaderIdlePeriod,
 }
 
 impl ClusterTime {
@@ -129,21 +129,21 @@ impl ClusterTime {
     }
 
     /// Returns a checker for the same nodes that has seen nothing.
-    pub fn cleared(&self) -> ClusterTime {
+    pub fn without_history(&self) -> ClusterTime {
         ClusterTime { half_election_timeout: self.half_election_timeout, ..ClusterTime::default() }
     }
 
     /// Records the last index of a leader after a step.
     pub fn on_leader_step(&mut self, term: Term, last_index: LogIndex, now: Duration) {
         self.append_times.entry((term, last_index)).or_insert(now);
-        let previous = self.leader_idle;
+        let previous = self.leader_idle_period;
         let is_still_idle = previous.term == term
             && previous.last_index == last_index
             && now <= previous.until + STEP_GAP_MAX;
         let since = if is_still_idle { previous.since } else { now };
-        self.leader_idle = LeaderIdlePeriod { term, last_index, since, until: now };
-        if self.leader_idle.duration() > self.longest_leader_idle.duration() {
-            self.longest_leader_idle = self.leader_idle;
+        self.leader_idle_period = LeaderIdlePeriod { term, last_index, since, until: now };
+        if self.leader_idle_period.duration() > self.longest_leader_idle_period.duration() {
+            self.longest_leader_idle_period = self.leader_idle_period;
         }
     }
 
@@ -217,17 +217,17 @@ impl ClusterTime {
     pub fn on_commit(&mut self, at: Position, content: Option<&Content>, feature_level: u16) -> Verdict {
         let Some(Content::Command(command)) = content else { return Ok(()) };
         let Some(entry_time) = time_in(command).map(|time| time.elapsed()) else { return Ok(()) };
-        self.cluster_time = self.cluster_time.max(entry_time);
+        self.highest_cluster_time = self.highest_cluster_time.max(entry_time);
         let previous_entry = self.last_timed_entry;
         self.last_timed_entry = TimedEntry { index: at.index, cluster_time: entry_time };
         let appended_at = self.append_time(at);
-        self.measured_since = self.last_timed_entry_appended_at;
+        self.checked_period_start = self.last_timed_entry_appended_at;
         if let Some(appended_at) = appended_at {
             self.last_timed_entry_appended_at = appended_at;
         }
 
         // While a deadline is pending, cluster time advances by about the time in which the leader was idle.
-        let leader_idle = core::mem::take(&mut self.longest_leader_idle);
+        let leader_idle = core::mem::take(&mut self.longest_leader_idle_period);
         let was_idle_since_previous_entry =
             (previous_entry.index..at.index).contains(&leader_idle.last_index);
         let has_lost_idle_time =
@@ -238,10 +238,11 @@ impl ClusterTime {
                 leader_idle.duration(),
                 leader_idle.last_index
             );
-            return broken(Rule::Leases, description);
+            return violated(Rule::Leases, description);
         }
         let do_sessions_expire = feature_level >= LEASES;
-        let opens_long_session = do_sessions_expire && lifetime_in(command) == Some(LONG_SESSION_LIFETIME);
+        let opens_long_session =
+            do_sessions_expire && opened_session_lifetime(command) == Some(LONG_SESSION_LIFETIME);
         if opens_long_session {
             self.has_long_session = true;
         }
@@ -255,11 +256,11 @@ impl ClusterTime {
                 "the leader of term {} drops {:?} of cluster time in which there was a leader",
                 at.term, owed.duration
             );
-            return broken(Rule::Leases, description);
+            return violated(Rule::Leases, description);
         }
 
         let Some(appended_at) = appended_at else { return Ok(()) };
-        let lag = appended_at.saturating_sub(self.cluster_time);
+        let lag = appended_at.saturating_sub(self.highest_cluster_time);
         self.check_no_gain(EntryLag { index: at.index, appended_at, lag })
     }
 
@@ -272,8 +273,8 @@ impl ClusterTime {
 
     /// Checks that the entry that was just committed lags behind real time at least as much as any earlier entry.
     fn check_no_gain(&mut self, entry: EntryLag) -> Verdict {
-        let Some(earlier) = self.most_lagging else {
-            self.most_lagging = Some(entry);
+        let Some(earlier) = self.most_lagging_entry else {
+            self.most_lagging_entry = Some(entry);
             return Ok(());
         };
         if entry.lag + ROUNDING_TOLERANCE < earlier.lag {
@@ -283,13 +284,13 @@ impl ClusterTime {
                 entry.index,
                 earlier.lag - entry.lag
             );
-            self.measured_since = earlier.appended_at;
+            self.checked_period_start = earlier.appended_at;
             // A clock fault may excuse this gain. Later entries are then compared with this one.
-            self.most_lagging = Some(entry);
-            return broken(Rule::Leases, description);
+            self.most_lagging_entry = Some(entry);
+            return violated(Rule::Leases, description);
         }
         if entry.lag > earlier.lag {
-            self.most_lagging = Some(entry);
+            self.most_lagging_entry = Some(entry);
         }
         Ok(())
     }

@@ -14,7 +14,7 @@ use rivven_cluster::raft::{BIRTH, Membership, Position};
 use rivven_cluster::sorted_map::SortedMap;
 
 use super::log_matching::Prefix;
-use super::{DurablePromise, LogMatching, Rule, Verdict, broken};
+use super::{DurablePromise, LogMatching, Rule, Verdict, violated};
 
 /// Remembers the committed log.
 #[derive(Default)]
@@ -23,7 +23,7 @@ pub struct Committed {
     memberships: SortedMap<LogIndex, Membership>,
     log: SortedMap<LogIndex, CommittedEntry>,
     /// Index up to which the commits of each node were checked.
-    last_checked_index: SortedMap<u64, LogIndex>,
+    last_checked_indexes: SortedMap<u64, LogIndex>,
     /// Learners that were demoted from voters.
     demoted_learners: SortedMap<NodeId, Demotion>,
     /// Entries that were committed since the last call of [`Committed::take_new_commits`].
@@ -58,8 +58,8 @@ impl Committed {
     }
 
     /// Returns the last index up to which a log, given by its prefixes, equals the committed log, or 0 if there is none.
-    pub fn common_prefix_end(&self, log: &[(LogIndex, Prefix)]) -> LogIndex {
-        let last_common = log.iter().rfind(|(index, prefix)| self.prefix(*index) == Some(*prefix));
+    pub fn last_common_index(&self, log: &[(LogIndex, Prefix)]) -> LogIndex {
+        let last_common = log.iter().rfind(|(index, prefix)| self.prefix_up_to(*index) == Some(*prefix));
         last_common.map(|(index, _)| *index).unwrap_or_default()
     }
 
@@ -70,7 +70,7 @@ impl Committed {
 
     /// Records that the disk of `node` was emptied. Its commits are checked again from the start.
     pub fn on_disk_wiped(&mut self, node: u64) {
-        self.last_checked_index.remove(&node);
+        self.last_checked_indexes.remove(&node);
     }
 
     /// Returns the membership after the last committed change.
@@ -86,7 +86,7 @@ impl Committed {
     }
 
     /// Returns the index of the change that has removed a node.
-    pub fn removal_of(&self, node: NodeId) -> Option<LogIndex> {
+    pub fn removal_index_of(&self, node: NodeId) -> Option<LogIndex> {
         self.memberships
             .iter()
             .find(|(_, members)| members.removed().contains(&node))
@@ -96,9 +96,9 @@ impl Committed {
     /// Checks whether a node was demoted from voter to learner and not promoted since, in a cluster at this feature level.
     pub fn is_demoted(&self, node: NodeId, feature_level: u16) -> bool {
         /// Lowest feature level at which a demotion outlasts a suspension.
-        const ROLE_KEEPING_LEVEL: u16 = 6;
+        const LASTING_DEMOTION_FEATURE_LEVEL: u16 = 6;
         let Some(demotion) = self.demoted_learners.get(&node) else { return false };
-        !demotion.was_suspended || feature_level >= ROLE_KEEPING_LEVEL
+        !demotion.was_suspended || feature_level >= LASTING_DEMOTION_FEATURE_LEVEL
     }
 
     /// Checks the entries that `node` has committed. `commit_index` is its commit index, limited to the entries on its own
@@ -111,20 +111,20 @@ impl Committed {
         logs: &LogMatching,
         disks: &DurablePromise,
     ) -> Verdict {
-        let last_checked_index = self.last_checked_index.get(&node).copied().unwrap_or_default();
+        let last_checked_index = self.last_checked_indexes.get(&node).copied().unwrap_or_default();
         // After a restart the commit index starts lower. Entries that were checked before need no second check.
-        let mut index = last_checked_index.next().max(logs.first_index(node));
+        let mut index = last_checked_index.next().max(logs.snapshot_index(node));
         while index <= commit_index {
-            let Some(prefix) = logs.prefix(node, index) else { break };
-            self.last_checked_index.insert(node, index);
-            match self.prefix(index) {
+            let Some(prefix) = logs.prefix_up_to(node, index) else { break };
+            self.last_checked_indexes.insert(node, index);
+            match self.prefix_up_to(index) {
                 Some(committed_prefix) if committed_prefix == prefix => {}
                 Some(committed_prefix) => {
                     let description = format!(
                         "index {index} was committed in term {}, node {node} commits another log of term {}",
                         committed_prefix.term, prefix.term
                     );
-                    return broken(Rule::Committed, description);
+                    return violated(Rule::Committed, description);
                 }
                 None => {
                     self.log.insert(index, CommittedEntry { prefix, committed_by_term: term });
@@ -136,7 +136,7 @@ impl Committed {
                             prefix.term,
                             self.members(),
                         );
-                        return broken(Rule::Committed, description);
+                        return violated(Rule::Committed, description);
                     }
                     self.apply_membership_change(position, logs);
                     self.new_commits.push(position);
@@ -182,21 +182,21 @@ impl Committed {
 
     /// Checks that `node`, which has rewritten its log from `first_rewritten_index` on, still has all entries that it committed.
     pub fn check_rewrite(&self, node: u64, first_rewritten_index: LogIndex, logs: &LogMatching) -> Verdict {
-        let Some(last_checked_index) = self.last_checked_index.get(&node) else { return Ok(()) };
+        let Some(last_checked_index) = self.last_checked_indexes.get(&node) else { return Ok(()) };
         if first_rewritten_index > *last_checked_index {
             return Ok(());
         }
         for (index, committed) in self.log.range(first_rewritten_index..=*last_checked_index) {
-            if logs.prefix(node, *index) != Some(committed.prefix) {
+            if logs.prefix_up_to(node, *index) != Some(committed.prefix) {
                 let description = format!("node {node} has committed index {index}, and replaces it");
-                return broken(Rule::Committed, description);
+                return violated(Rule::Committed, description);
             }
         }
         Ok(())
     }
 
     /// Returns the term of the committed entry at an index, and the hash of the log up to it.
-    pub fn prefix(&self, index: LogIndex) -> Option<Prefix> {
+    pub fn prefix_up_to(&self, index: LogIndex) -> Option<Prefix> {
         self.log.get(&index).map(|committed| committed.prefix)
     }
 

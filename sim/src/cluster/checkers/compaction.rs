@@ -11,7 +11,7 @@ use rivven_cluster::primitives::to_u64;
 use rivven_cluster::raft::{self, Body, Content};
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 
 /// Time for which an acknowledged snapshot chunk shows that a transfer makes progress.
 const PROGRESS_WINDOW: Duration = Duration::from_millis(50);
@@ -23,10 +23,10 @@ const ENTRY_OVERHEAD_BYTES: u64 = 200;
 pub struct Compaction {
     /// The setting for how many bytes of entries a node may keep although its snapshot covers them. A node with a larger
     /// snapshot may keep up to the size of the snapshot. `None` if the setting is unknown, which disables the checks.
-    retained_bytes_max: Option<u64>,
+    configured_retention_bytes: Option<u64>,
     /// Length of the command in each committed entry.
     command_lengths: SortedMap<LogIndex, u64>,
-    nodes: SortedMap<u64, NodeLog>,
+    logs_by_node: SortedMap<u64, NodeLog>,
 }
 
 #[derive(Default)]
@@ -53,12 +53,12 @@ struct Transfer {
 impl Compaction {
     /// Creates the checker for nodes that keep `configured_retention_bytes` of entries behind a snapshot.
     pub fn new(configured_retention_bytes: u64) -> Compaction {
-        Compaction { retained_bytes_max: Some(configured_retention_bytes), ..Compaction::default() }
+        Compaction { configured_retention_bytes: Some(configured_retention_bytes), ..Compaction::default() }
     }
 
     /// Records that a process of `node` started.
     pub fn on_start(&mut self, node: u64) {
-        self.nodes.remove(&node);
+        self.logs_by_node.remove(&node);
     }
 
     /// Records a committed entry.
@@ -71,7 +71,7 @@ impl Compaction {
     /// Records an input of `node`.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others concern no snapshot")]
     pub fn on_input(&mut self, node: u64, input: &Input, now: Duration) {
-        let log = self.nodes.entry(node).or_default();
+        let log = self.logs_by_node.entry(node).or_default();
         match input {
             Input::SnapshotSaved => log.has_new_snapshot = true,
             Input::Message {
@@ -98,7 +98,7 @@ impl Compaction {
     /// Records an output of `node`.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others concern no snapshot")]
     pub fn on_output(&mut self, node: u64, output: &Output) {
-        let log = self.nodes.entry(node).or_default();
+        let log = self.logs_by_node.entry(node).or_default();
         match output {
             Output::SaveSnapshot(snapshot) => {
                 log.snapshot_index = snapshot.at.index;
@@ -126,12 +126,12 @@ impl Compaction {
 
     /// Checks what `node` has kept if it has compacted its log in this step. Its entries in memory begin at `first_index`.
     pub fn on_step_end(&mut self, node: u64, first_index: Option<LogIndex>, now: Duration) -> Verdict {
-        let log = self.nodes.entry(node).or_default();
+        let log = self.logs_by_node.entry(node).or_default();
         let previous_first_index = core::mem::replace(&mut log.first_index, first_index);
         let has_new_snapshot = core::mem::take(&mut log.has_new_snapshot);
         let Some(previous_first_index) = previous_first_index else { return Ok(()) };
         let Some(first_index) = first_index else { return Ok(()) };
-        let Some(configured_retention_bytes) = self.retained_bytes_max else { return Ok(()) };
+        let Some(configured_retention_bytes) = self.configured_retention_bytes else { return Ok(()) };
         let has_compacted = has_new_snapshot && first_index > previous_first_index;
         if !has_compacted {
             return Ok(());
@@ -149,7 +149,7 @@ impl Compaction {
             let description = format!(
                 "node {node} keeps {retained_bytes} bytes of entries behind its snapshot at {snapshot_index}"
             );
-            return broken(Rule::Resources, description);
+            return violated(Rule::Resources, description);
         }
         // A follower that receives an earlier snapshot needs the entries after it. The leader must keep them if they fit.
         let are_lengths_known = self
@@ -175,7 +175,7 @@ impl Compaction {
                 let description = format!(
                     "node {node} drops the entries after {sent_snapshot_index}, whose snapshot it sends to {follower}"
                 );
-                return broken(Rule::Efficiency, description);
+                return violated(Rule::Efficiency, description);
             }
         }
         Ok(())

@@ -19,7 +19,7 @@ use rivven_cluster::raft::{BIRTH, Content, Entry, Position, Snapshot};
 use rivven_cluster::session::{Applied, Ordered};
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 
 /// Number of metadata commands for which the active nodes are kept. At most that many are applied between the validation of a
 /// command and its own application.
@@ -72,7 +72,7 @@ impl Default for CompleteCopies {
 
 impl CompleteCopies {
     /// Records entries that are on some disk.
-    pub fn on_written(&mut self, entries: &[Entry]) {
+    pub fn on_entries_written(&mut self, entries: &[Entry]) {
         for entry in entries.iter().filter(|entry| entry.at.index > self.applied_index) {
             self.unapplied_entries.entry(entry.at).or_insert_with(|| entry.content.clone());
         }
@@ -97,7 +97,7 @@ impl CompleteCopies {
 
     /// Records a forced recovery: the cluster continues with one node, whose log begins with a new snapshot. The checker waits
     /// for that snapshot, as after a missed entry.
-    pub fn on_recovery(&mut self) {
+    pub fn on_forced_recovery(&mut self) {
         *self = CompleteCopies { has_missed_entry: true, ..CompleteCopies::default() };
     }
 
@@ -252,7 +252,7 @@ impl CompleteCopies {
             "{command:?} at {} leaves too few complete copies of {old_record:?}: {new_record:?}",
             at.index
         );
-        broken(Rule::CompleteCopies, description)
+        violated(Rule::CompleteCopies, description)
     }
 }
 
@@ -296,7 +296,7 @@ mod tests {
         fn run(&mut self, command: Command) -> Verdict {
             self.at.index = self.at.index.next();
             let entry = Proposal::Metadata(Box::new(command)).seal(ClusterTime::default());
-            self.copies.on_written(&[Entry::of_command(self.at, entry)]);
+            self.copies.on_entries_written(&[Entry::of_command(self.at, entry)]);
             self.copies.on_commit(self.at)
         }
 

@@ -17,19 +17,19 @@ impl Checkers {
     /// Passes an output of `node` to the checkers. Most of them skip a node that runs an earlier release.
     pub(super) fn check_output_conduct(&mut self, node: u64, output: &Output) {
         // A slow node may still enforce a suspension of access that has ended, which excuses the failed calls.
-        if self.service.has_slow_disk(node) && self.access.denies_records_by_suspension(node, output) {
-            self.service.on_slow_denial(self.now);
+        if self.availability.has_slow_disk(node) && self.access.denies_records_by_suspension(node, output) {
+            self.availability.on_denial_by_slow_node(self.now);
         }
         let verdict = self.access.on_output(node, output);
         self.record_verdict(verdict);
-        self.steps.on_output(node, output);
+        self.step_budgets.on_output(node, output);
         self.state_machines.on_output(node, output);
         self.compaction.on_output(node, output);
         if let Output::Reply { id, reply } = output {
             self.count_check_if(Rule::Clients, matches!(reply, Reply::Rejected(_)));
             let verdict = self.request_replies.on_reply(node, *id);
             // A release without access control sends an extra reply: to the input with which the driver announces a sender.
-            if self.features.supports(node, ACCESS_CONTROL) {
+            if self.features.supports_level(node, ACCESS_CONTROL) {
                 self.record_check(Rule::Conservation, verdict);
             }
         }
@@ -46,9 +46,13 @@ impl Checkers {
         let Output::Send { message, .. } = output else { return };
         // `Dismissed` tells a node that it was removed.
         if let Message::Dismissed { node: removed_node } = message
-            && let Some(removal_index) = self.committed.removal_of(*removed_node)
+            && let Some(removal_index) = self.committed_log.removal_index_of(*removed_node)
         {
-            self.record_verdict(self.durable_promises.check_dismissal(node, *removed_node, removal_index));
+            self.record_verdict(self.durable_promises.check_removal_notice(
+                node,
+                *removed_node,
+                removal_index,
+            ));
         }
         if let Message::Raft(raft_message) = message {
             self.check_raft_message(node, raft_message);
@@ -88,7 +92,7 @@ impl Checkers {
         local_time: Instant,
     ) {
         // The checkers follow only the first cluster.
-        if self.one_cluster.is_foreign(node) {
+        if self.split_brain.is_foreign(node) {
             return;
         }
         if process.accepts_only_deletions() {
@@ -120,7 +124,7 @@ impl Checkers {
         let verdict = self.read_leases.check_lease(node, lease, contact_cutoff);
         self.record_verdict(verdict);
 
-        let verdict = self.steps.on_step_end(node, process, local_time);
+        let verdict = self.step_budgets.on_step_end(node, process, local_time);
         self.record_verdict(verdict);
         let verdict = self.state_machines.on_step_end(node, process, local_time);
         self.record_verdict(verdict);

@@ -11,7 +11,7 @@ use rivven_cluster::node::Request;
 use rivven_cluster::partition::replicas::io::PartitionRequest;
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 
 /// Request IDs from this one on mark internal inputs, which get no reply. A driver assigns only lower IDs.
 const FIRST_RESERVED_ID: u64 = 1 << 63;
@@ -47,7 +47,7 @@ impl Conservation {
     pub fn on_reply(&mut self, node: u64, id: RequestId) -> Verdict {
         let was_open = self.open_requests.get_mut(&node).and_then(|requests| requests.remove(&id)).is_some();
         if !was_open {
-            return broken(
+            return violated(
                 Rule::Conservation,
                 format!("node {node} replies to request {id}, which is not open"),
             );

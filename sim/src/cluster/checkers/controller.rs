@@ -18,7 +18,7 @@ use rivven_cluster::session::Ordered;
 use rivven_cluster::sorted_map::SortedMap;
 
 use super::placement::could_span_more_racks;
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 
 /// Number of recent commands that are searched for duplicates.
 const RECENT_COMMANDS_MAX: usize = 32;
@@ -29,7 +29,7 @@ const UNAPPLIED_DUPLICATES_MAX: usize = 4;
 #[derive(Default)]
 pub struct Controller {
     /// For each term and last log index of a leader, its applied index when its log first ended there.
-    applied_at_append: SortedMap<(Term, LogIndex), LogIndex>,
+    applied_index_by_log_end: SortedMap<(Term, LogIndex), LogIndex>,
     /// Token that identifies the disk with which each node has last registered.
     disk_tokens: SortedMap<NodeId, Token>,
     /// Epoch in which each node was last unfenced.
@@ -49,7 +49,7 @@ pub struct Controller {
 }
 
 struct RecentCommand {
-    at: Position,
+    position: Position,
     command: Command,
 }
 
@@ -63,7 +63,7 @@ struct ReplicaTransfer {
 impl Controller {
     /// Records the indexes of a leader after a step.
     pub fn on_leader_step(&mut self, term: Term, indexes: Indexes) {
-        self.applied_at_append.entry((term, indexes.last)).or_insert(indexes.applied);
+        self.applied_index_by_log_end.entry((term, indexes.last)).or_insert(indexes.applied);
     }
 
     /// Checks a committed command. `state` is the state after it.
@@ -89,7 +89,10 @@ impl Controller {
         };
         let eligible_partition = metadata.partitions_of(node).find(is_eligible);
         if has_new_disk && let Some(id) = eligible_partition {
-            return broken(Rule::Metadata, format!("node {node} has another disk, and is eligible for {id}"));
+            return violated(
+                Rule::Metadata,
+                format!("node {node} has another disk, and is eligible for {id}"),
+            );
         }
         Ok(())
     }
@@ -118,7 +121,7 @@ impl Controller {
         let late_proposal = Command::AlterPartition(expansion);
         let (answer, _deltas) = metadata.clone().apply(committed.at.index.next(), &late_proposal);
         if answer.is_ok() {
-            return broken(
+            return violated(
                 Rule::Metadata,
                 format!("after {:?}, {late_proposal:?} is accepted", committed.command),
             );
@@ -136,7 +139,7 @@ impl Controller {
             return Ok(());
         }
         let Some(leader_applied_index) = self.applied_index_at_append(*position) else { return Ok(()) };
-        self.recent_commands.push_back(RecentCommand { at: *position, command: command.clone() });
+        self.recent_commands.push_back(RecentCommand { position: *position, command: command.clone() });
         if self.recent_commands.len() > RECENT_COMMANDS_MAX {
             self.recent_commands.pop_front();
         }
@@ -146,10 +149,10 @@ impl Controller {
         let duplicate_count = self
             .recent_commands
             .iter()
-            .filter(|recent| was_unapplied(recent.at) && recent.command == *command)
+            .filter(|recent| was_unapplied(recent.position) && recent.command == *command)
             .count();
         if duplicate_count > UNAPPLIED_DUPLICATES_MAX {
-            return broken(
+            return violated(
                 Rule::Efficiency,
                 format!("{duplicate_count} copies of {command:?} wait in the log"),
             );
@@ -161,7 +164,7 @@ impl Controller {
     fn applied_index_at_append(&self, position: Position) -> Option<LogIndex> {
         // One step can append several entries, and only its last index is recorded.
         let ((term, _last_index), applied_index) =
-            self.applied_at_append.range((position.term, position.index)..).next()?;
+            self.applied_index_by_log_end.range((position.term, position.index)..).next()?;
         (*term == position.term).then_some(*applied_index)
     }
 
@@ -169,7 +172,7 @@ impl Controller {
     ///
     /// The controller then backs off from all transfers between the same two nodes, so the plan may finish without the changes
     /// that need such a transfer.
-    fn on_transfers_ended(&mut self, partition_id: PartitionId, metadata: &Metadata) {
+    fn on_reassignment_superseded(&mut self, partition_id: PartitionId, metadata: &Metadata) {
         for ReplicaTransfer { source, target } in
             self.transfers_in_progress.remove(&partition_id).unwrap_or_default()
         {
@@ -206,14 +209,14 @@ impl Controller {
             }
             Command::CancelPlan { .. } => self.pending_changes.clear(),
             Command::CancelReassignment { partition, .. } | Command::StartReassignment { partition, .. } => {
-                self.on_transfers_ended(*partition, metadata);
+                self.on_reassignment_superseded(*partition, metadata);
             }
             Command::FinishPlan { plan } => {
                 let unstarted_changes = core::mem::take(&mut self.pending_changes);
                 let should_have_started =
                     |change: &Change| !self.may_skip(change) && can_start(change, metadata);
                 if let Some(change) = unstarted_changes.into_values().find(should_have_started) {
-                    return broken(Rule::Metadata, format!("plan {plan} has ended without {change:?}"));
+                    return violated(Rule::Metadata, format!("plan {plan} has ended without {change:?}"));
                 }
             }
             _ => {}
@@ -264,7 +267,10 @@ fn check_feature_level(committed: &Ordered, state: &ClusterState) -> Verdict {
     for (node, _) in state.directory().iter() {
         let is_registered = state.metadata().node(node).is_some();
         if !is_registered {
-            return broken(Rule::Features, format!("the level is raised before node {node} has registered"));
+            return violated(
+                Rule::Features,
+                format!("the level is raised before node {node} has registered"),
+            );
         }
     }
     Ok(())

@@ -11,24 +11,26 @@ use rivven_cluster::kv::TRANSACTIONS;
 use rivven_cluster::partition::controller;
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::{Checkers, Coordination, Exemption, Rule, newest_metadata};
+use super::{Checkers, Coordination, Exemption, Rule, find_latest_metadata};
 use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::scenario::shape::{DISABLED, Shape};
 
 impl Checkers {
     /// Describes a record that the consumer group has yet to process.
-    pub fn group_backlog(&self, running_nodes: &BTreeSet<u64>) -> Option<String> {
+    pub fn describe_group_backlog(&self, running_nodes: &BTreeSet<u64>) -> Option<String> {
         // Consumer groups need transactions.
         if self.feature_level() < TRANSACTIONS || self.ignored_rules.contains(&Rule::Groups) {
             return None;
         }
-        let metadata = newest_metadata(&self.replayed_log, &self.metadata)?;
+        let metadata = find_latest_metadata(&self.replayed_log, &self.metadata_rules)?;
         self.groups.describe_backlog(metadata, running_nodes, &self.records)
     }
 
     /// Returns whether some partition has its only complete copies on running nodes that an operator wants to remove.
     fn would_removal_lose_records(&self, running_nodes: &BTreeSet<u64>) -> bool {
-        let Some(metadata) = newest_metadata(&self.replayed_log, &self.metadata) else { return false };
+        let Some(metadata) = find_latest_metadata(&self.replayed_log, &self.metadata_rules) else {
+            return false;
+        };
         let is_running = |node: NodeId| running_nodes.contains(&node.value());
         let is_staying = |node: NodeId| is_running(node) && !self.nodes_to_remove.contains(&node);
         let mut leaving_nodes = self.nodes_to_remove.iter().copied().filter(|node| is_running(*node));
@@ -52,12 +54,12 @@ impl Checkers {
         if !self.has_formed() {
             return Err("no cluster has formed".to_owned());
         }
-        let members = self.committed.members();
+        let members = self.committed_log.members();
         let has_expected_role = |node: u64| {
             let Some(id) = NodeId::new(node) else { return false };
-            let is_configured_as_learner = !shape.votes(node);
+            let is_configured_as_learner = !shape.is_configured_as_voter(node);
             let may_be_learner =
-                is_configured_as_learner || self.committed.is_demoted(id, self.feature_level());
+                is_configured_as_learner || self.committed_log.is_demoted(id, self.feature_level());
             members.contains(id) && (members.voters().contains(&id) || may_be_learner)
         };
         if members.is_joint() {
@@ -95,22 +97,26 @@ impl Checkers {
         if let Some(id) = self.survivor_metadata.leaderless_partition() {
             return Err(format!("{id} has no leader, though the remaining node has a copy"));
         }
-        match self.unsettled_partitions(shape, running_nodes) {
+        match self.describe_unsettled_partitions(shape, running_nodes) {
             Some(problem) => Err(problem),
             None => Ok(()),
         }
     }
 
     /// Describes metadata, a placement or records that have not settled yet.
-    fn unsettled_partitions(&mut self, shape: &Shape, running_nodes: &BTreeSet<u64>) -> Option<String> {
-        if let Some(problem) = self.metadata.describe_unsettled(running_nodes, self.removed_nodes()) {
+    fn describe_unsettled_partitions(
+        &mut self,
+        shape: &Shape,
+        running_nodes: &BTreeSet<u64>,
+    ) -> Option<String> {
+        if let Some(problem) = self.metadata_rules.describe_unsettled(running_nodes, self.removed_nodes()) {
             return Some(problem);
         }
         // `relieve_after` is the downtime after which the replicas of a node are replaced.
         let replaces_replicas_automatically = shape.relieve_after != DISABLED;
         let always_has_space = |_partition, _node| true;
         if replaces_replicas_automatically
-            && let Some(metadata) = self.metadata.newest()
+            && let Some(metadata) = self.metadata_rules.newest()
             && let Some(problem) = super::placement::describe_misplaced_partition(metadata, &always_has_space)
         {
             return Some(problem);
@@ -118,22 +124,22 @@ impl Checkers {
         if self.ignored_rules.contains(&Rule::Records) {
             return None;
         }
-        let metadata = newest_metadata(&self.replayed_log, &self.metadata)?;
+        let metadata = find_latest_metadata(&self.replayed_log, &self.metadata_rules)?;
         self.records.describe_unsettled(metadata, running_nodes)
     }
 
     /// Returns a number that changes while a reassignment copies records. It is 0 until there is metadata.
     pub(crate) fn reassignment_progress(&self) -> u64 {
-        let Some(metadata) = newest_metadata(&self.replayed_log, &self.metadata) else { return 0 };
+        let Some(metadata) = find_latest_metadata(&self.replayed_log, &self.metadata_rules) else { return 0 };
         self.records.reassignment_progress(metadata)
     }
 
     /// Returns the library's default timeout that must expire before the run can converge, if any.
     ///
     /// That is the timeout of a blocked placement plan, or else that of a producer if the workload `may_produce` records.
-    pub(crate) fn awaited_timeout(&self, may_produce: bool) -> Option<Duration> {
+    pub(crate) fn awaited_default_timeout(&self, may_produce: bool) -> Option<Duration> {
         // A plan is a reassignment of the replicas of a partition.
-        if self.metadata.has_blocked_plan(&self.removed_nodes().collect()) {
+        if self.metadata_rules.has_blocked_plan(&self.removed_nodes().collect()) {
             // The controller waits for `plan_patience` before it cancels the plan, and as long again before it makes the next one.
             return Some(2 * controller::Settings::default().plan_patience);
         }
@@ -141,20 +147,20 @@ impl Checkers {
     }
 
     /// Describes a voter with a higher election priority than the leader. Only a run without faults is checked.
-    pub fn overlooked_preferred_voter(&mut self, shape: &Shape) -> Option<String> {
+    pub fn describe_overlooked_preferred_voter(&mut self, shape: &Shape) -> Option<String> {
         let is_fault_free = shape.trial == Some(Trial::Graceful);
         if !is_fault_free || !shape.has_priorities {
             return None;
         }
         self.count_check(Rule::Leadership);
-        let leader = self.latest_leader.node;
-        let mut voters = self.committed.members().voters().iter();
+        let leader = self.latest_leadership.node;
+        let mut voters = self.committed_log.members().voters().iter();
         let preferred_voter = voters.find(|voter| shape.priority(voter.value()) > shape.priority(leader))?;
         Some(format!("node {leader} leads, although node {preferred_voter} has a higher priority"))
     }
 
     /// Describes a request that one of these nodes has not answered.
-    pub fn unanswered_request(&self, nodes: &BTreeSet<u64>) -> Option<String> {
+    pub fn describe_unanswered_request(&self, nodes: &BTreeSet<u64>) -> Option<String> {
         self.request_replies.describe_overdue_request(nodes, self.now)
     }
 
@@ -166,11 +172,11 @@ impl Checkers {
         let lost_nodes: BTreeSet<u64> =
             (1..=shape.nodes).filter(|node| !running_nodes.contains(node)).collect();
         let is_stranded_joiner = |node: &u64| {
-            let is_joiner = *node > shape.initial_members();
+            let is_joiner = *node > shape.initial_member_count();
             is_joiner && shape.peers(*node).iter().all(|peer| lost_nodes.contains(peer))
         };
         if lost_nodes.iter().any(is_stranded_joiner) {
-            self.exempt(Exemption::StrandedNewcomer);
+            self.record_exemption(Exemption::StrandedNewcomer);
         }
     }
 
@@ -195,7 +201,7 @@ impl Checkers {
     ///
     /// Such a node is not a member or has no state, and all peers in its configuration are lost.
     pub fn with_stranded_joiners(&self, shape: &Shape, mut lost_nodes: BTreeSet<u64>) -> BTreeSet<u64> {
-        let members = self.committed.members();
+        let members = self.committed_log.members();
         let is_member = |node: u64| NodeId::new(node).is_some_and(|id| members.contains(id));
         let knows_only_lost_peers =
             |node: &u64| shape.peers(*node).iter().all(|peer| lost_nodes.contains(peer));
@@ -204,7 +210,7 @@ impl Checkers {
                 || self.wiped_nodes.contains(node)
                 || self.applied_commands.has_applied_nothing(*node)
         };
-        let joiners = (shape.initial_members() + 1..=shape.nodes).filter(must_join);
+        let joiners = (shape.initial_member_count() + 1..=shape.nodes).filter(must_join);
         let stranded: Vec<u64> = joiners.filter(knows_only_lost_peers).collect();
         lost_nodes.extend(stranded);
         lost_nodes

@@ -111,7 +111,7 @@ pub struct Coordination {
 /// A log entry that is neither a membership change nor a no-op.
 struct CommandEntry {
     index: LogIndex,
-    content: Bytes,
+    payload: Bytes,
     /// Feature level before the entry.
     feature_level: u16,
 }
@@ -144,13 +144,18 @@ impl Coordination {
     }
 
     /// Ends the current branch at `lost_last_index`, and begins the survivor's branch after `base_index`.
-    pub fn on_recovery(&mut self, survivor_state: &Durable, lost_last_index: LogIndex, base_index: LogIndex) {
+    pub fn on_forced_recovery(
+        &mut self,
+        survivor_state: &Durable,
+        lost_last_index: LogIndex,
+        base_index: LogIndex,
+    ) {
         let lost_checker = core::mem::replace(self, Coordination::new());
         let snapshot_index =
             survivor_state.snapshot.as_ref().map_or(BIRTH.index, |snapshot| snapshot.at.index);
         for entry in lost_checker.command_entries.iter().filter(|entry| entry.index <= snapshot_index) {
             self.feature_level = entry.feature_level;
-            self.apply_entry(entry.index, &entry.content);
+            self.apply_entry(entry.index, &entry.payload);
         }
         let restored =
             survivor_state.snapshot.as_ref().and_then(|snapshot| ClusterState::restore(&snapshot.state).ok());
@@ -170,7 +175,7 @@ impl Coordination {
                 cluster_state.apply(entry.at, payload, |_command| Bytes::new());
             }
         }
-        let ended_sessions = self.leases.on_recovery();
+        let ended_sessions = self.leases.on_forced_recovery();
         for session in ended_sessions {
             self.transactions.on_session_end(base_index, session);
         }
@@ -209,7 +214,7 @@ impl Coordination {
     fn apply_entry(&mut self, index: LogIndex, payload: &Bytes) {
         self.command_entries.push(CommandEntry {
             index,
-            content: payload.clone(),
+            payload: payload.clone(),
             feature_level: self.feature_level,
         });
         let expired_sessions = self.leases.advance_time(index, payload, self.feature_level, self.now_ns);
@@ -220,7 +225,7 @@ impl Coordination {
             self.is_incomplete = true;
         }
         let Some((ticket, command)) = command_in(payload) else {
-            self.leases.open_or_terminate(index, payload, self.feature_level);
+            self.leases.apply_session_entry(index, payload, self.feature_level);
             return;
         };
         // A command in a session has a ticket: the session ID and a sequence number.
@@ -230,11 +235,11 @@ impl Coordination {
             }
             match self.leases.apply_command(index, &ticket, command, self.feature_level) {
                 CommandEffect::Executes => {}
-                CommandEffect::Ends => {
+                CommandEffect::EndsSession => {
                     self.transactions.on_session_end(index, ticket.session);
                     return;
                 }
-                CommandEffect::Nothing => return,
+                CommandEffect::NotExecuted => return,
             }
         }
         // The simulator tags the commands of the application's clients with a ticket of its own. Other rules check those.
@@ -243,9 +248,9 @@ impl Coordination {
             return;
         }
         let context = CommandContext {
-            at: index,
+            index,
             session: ticket.map(|ticket| ticket.session),
-            level: self.feature_level,
+            feature_level: self.feature_level,
         };
         if let Some(transaction) = decode_transaction(command) {
             if let Some(session) = context.session {
@@ -262,7 +267,7 @@ impl Coordination {
     pub fn on_execute(&mut self, executed: &Executed) {
         self.highest_applied_index = self.highest_applied_index.max(executed.index);
         if executed.index > self.base_index && is_modelled_transaction(&executed.command) {
-            self.transactions.record_answer(executed.index, &executed.answer);
+            self.transactions.record_machine_answer(executed.index, &executed.answer);
         }
     }
 
@@ -270,7 +275,7 @@ impl Coordination {
     pub fn on_session_end(&mut self, end: SessionEnd) {
         self.highest_applied_index = self.highest_applied_index.max(end.index);
         if end.index > self.base_index {
-            self.leases.record_end(end);
+            self.leases.record_session_end(end);
         }
     }
 
@@ -315,7 +320,7 @@ impl Coordination {
     }
 
     /// Returns whether the models have followed the whole log.
-    pub(super) fn is_complete(&self) -> bool {
+    pub(super) fn has_seen_whole_log(&self) -> bool {
         !self.is_incomplete
     }
 
@@ -329,7 +334,7 @@ impl Coordination {
     }
 
     /// Returns all changes of the keys, in the order of the log.
-    pub fn changes(&self) -> &[Change<Entry>] {
+    pub fn key_changes(&self) -> &[Change<Entry>] {
         self.transactions.changes()
     }
 
@@ -372,20 +377,22 @@ impl Coordination {
         let expiry_delay_max = shape.timing().election_timeout.end * 2 + SLOW_DISK_DELAY_MAX;
         // The store remembers which key prefixes its compacted changes had only if its history began at `SYSTEM_KEYS` or later,
         // and if the run has not lowered the number of those prefixes (`Knob::ChangeGroups`).
-        let knows_compacted_keys =
-            self.transactions.first_transaction().is_some_and(|first| first.level >= SYSTEM_KEYS)
-                && !shape.knobs.contains_key(&Knob::ChangeGroups);
+        let knows_compacted_keys = self
+            .transactions
+            .first_transaction_context()
+            .is_some_and(|first| first.feature_level >= SYSTEM_KEYS)
+            && !shape.knobs.contains_key(&Knob::ChangeGroups);
         verdicts.extend([
-            self.leases.check(self.last_read_index, self.highest_applied_index),
+            self.leases.check_notified_ends(self.last_read_index, self.highest_applied_index),
             self.leases.check_no_early_expiry(try_excuse),
             if knows_compacted_keys {
                 self.watches.check_rejections(changes, self.last_read_index)
             } else {
                 Ok(())
             },
-            groups::check_owners(changes),
-            groups::check_commits(changes, &self.transaction_sessions),
-            self.leases.check_delays(healthy_since_ns, expiry_delay_max),
+            groups::check_single_owner(changes),
+            groups::check_position_commits(changes, &self.transaction_sessions),
+            self.leases.check_expiry_delays(healthy_since_ns, expiry_delay_max),
             self.transactions.check(self.last_read_index, self.highest_applied_index),
             self.watches.check(changes, self.last_read_index),
             self.locks
@@ -397,13 +404,14 @@ impl Coordination {
     /// Returns the coverage marks that the log and the observations have hit, each with its count.
     pub fn marks(&self) -> [(Mark, u64); 5] {
         let session_end_indexes: BTreeSet<LogIndex> = self.leases.end_indexes();
-        let handover_count = self.locks.count_handovers(self.transactions.changes(), &session_end_indexes);
+        let handover_count =
+            self.locks.count_handovers_by_session_end(self.transactions.changes(), &session_end_indexes);
         [
             (Mark::LeaseRenewed, self.leases.renewal_count()),
             (Mark::LeaseEnded, to_u64(session_end_indexes.len())),
             (Mark::LockPassedOn, to_u64(handover_count)),
             (Mark::ConditionUnmet, to_u64(self.transactions.unmet_count())),
-            (Mark::ChangeWatched, to_u64(self.watches.delivered_count())),
+            (Mark::ChangeWatched, to_u64(self.watches.delivered_change_count())),
         ]
     }
 }

@@ -10,7 +10,7 @@ use rivven_cluster::id::{LogIndex, NodeId, Term};
 use rivven_cluster::raft::{Body, Change, Content, Entry, Membership, Message, Position};
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 use crate::cluster::scenario::shape::Shape;
 
 /// Number of election timeouts within which a leader must notice that a follower is silent or lags.
@@ -28,7 +28,7 @@ pub struct Disruption {
     unanswered_heartbeats: SortedMap<NodePair, UnansweredHeartbeats>,
     catch_up_rounds: SortedMap<NodePair, CatchUpRound>,
     /// Log position of the latest membership change that a leader has proposed.
-    last_proposal_at: Option<Position>,
+    last_proposal_position: Option<Position>,
     /// The latest proposed membership change, until it is checked.
     unchecked_proposal: Option<ProposedChange>,
 }
@@ -101,10 +101,10 @@ impl Disruption {
         for Entry { at: position, content, .. } in entries {
             let Content::Change(change) = content else { continue };
             let is_new_proposal = self
-                .last_proposal_at
+                .last_proposal_position
                 .is_none_or(|last| (last.term, last.index) < (position.term, position.index));
             if is_new_proposal {
-                self.last_proposal_at = Some(*position);
+                self.last_proposal_position = Some(*position);
                 self.unchecked_proposal =
                     Some(ProposedChange { leader: node, term: position.term, change: change.clone() });
             }
@@ -141,7 +141,7 @@ impl Disruption {
         // The target of a leadership transfer skips the pre-vote.
         let needs_pre_vote = matches!(&message.body, Body::Vote(request) if !request.transfer);
         if needs_pre_vote && !self.granted_pre_votes.contains(&GrantedPreVote { candidate: node, term }) {
-            return broken(
+            return violated(
                 Rule::Disruption,
                 format!("node {node} campaigns in term {term} without a pre-vote"),
             );
@@ -167,7 +167,7 @@ impl Disruption {
         if let Some(proposal) = &proposal
             && let Some(learner) = proposal.change.promoted().find(is_lagging)
         {
-            return broken(
+            return violated(
                 Rule::Disruption,
                 format!(
                     "node {node} promotes node {learner}, which has lagged for {heartbeats_max} heartbeats"
@@ -189,7 +189,7 @@ impl Disruption {
         };
         let responsive_members = membership.members().filter(is_responsive).collect();
         if !membership.is_quorum(&responsive_members) {
-            return broken(
+            return violated(
                 Rule::Disruption,
                 format!("node {node} leads term {term} after {heartbeats_max} heartbeats without a quorum"),
             );
@@ -198,7 +198,7 @@ impl Disruption {
             && let Ok(next_membership) = membership.after(&proposal.change, term)
             && !next_membership.is_quorum(&responsive_members)
         {
-            return broken(
+            return violated(
                 Rule::Disruption,
                 format!(
                     "node {node} proposes {next_membership:?}, although only {responsive_members:?} answer"

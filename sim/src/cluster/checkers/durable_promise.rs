@@ -12,7 +12,7 @@ use rivven_cluster::partition::log::Logs;
 use rivven_cluster::raft::{BIRTH, Body, Entry, Message, Position, Snapshot};
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 
 /// Keeps a copy of each disk.
 #[derive(Default)]
@@ -35,13 +35,13 @@ struct Disk {
     saved_snapshot: Option<Position>,
     /// Whether the node is the only survivor of a forced recovery or a restore. Its first snapshot is saved together with
     /// the batch that refers to it.
-    is_recovering: bool,
+    is_in_forced_recovery: bool,
 }
 
 impl DurablePromise {
     /// Records a forced recovery or a restore: the cluster continues with `node` alone, whose disk holds `durable`.
-    pub fn on_recovery(&mut self, node: u64, durable: &Durable) {
-        let disk = Disk { durable: durable.clone(), is_recovering: true, ..Disk::default() };
+    pub fn on_forced_recovery(&mut self, node: u64, durable: &Durable) {
+        let disk = Disk { durable: durable.clone(), is_in_forced_recovery: true, ..Disk::default() };
         *self = DurablePromise { disks: SortedMap::from([(node, disk)]), wiped_disks: SortedMap::new() };
     }
 
@@ -52,11 +52,11 @@ impl DurablePromise {
         // A batch may refer to a snapshot that it installs, or up to which it compacts the log. Either must be saved already,
         // except the initial snapshot of a cluster, whose position is `BIRTH`.
         for snapshot in batch.snapshot.iter().chain(&batch.compact) {
-            let must_be_saved = snapshot.at != BIRTH && !disk.is_recovering;
+            let must_be_saved = snapshot.at != BIRTH && !disk.is_in_forced_recovery;
             if must_be_saved && disk.saved_snapshot != Some(snapshot.at) {
                 let description =
                     format!("node {node} names the snapshot at {:?}, which is not saved", snapshot.at);
-                return broken(Rule::DurablePromise, description);
+                return violated(Rule::DurablePromise, description);
             }
         }
         if let Some([earlier, later]) =
@@ -64,13 +64,13 @@ impl DurablePromise {
         {
             let description =
                 format!("node {node} writes {:?} after {:?} in one batch", later.at, earlier.at);
-            return broken(Rule::LogMatching, description);
+            return violated(Rule::LogMatching, description);
         }
         check_no_regression(node, &disk.durable, batch)
     }
 
     /// Records that `node` starts to save a snapshot.
-    pub fn on_snapshot_save(&mut self, node: u64, at: Position) {
+    pub fn on_snapshot_save_started(&mut self, node: u64, at: Position) {
         self.disks.entry(node).or_default().snapshot_in_flight = Some(at);
     }
 
@@ -87,7 +87,7 @@ impl DurablePromise {
         let disk = self.disks.entry(node).or_default();
         let batch = disk.in_flight.take_if(|batch| batch.id == id)?;
         if batch.snapshot.is_some() {
-            disk.is_recovering = false;
+            disk.is_in_forced_recovery = false;
         }
         disk.durable.apply(&batch);
         Some(batch)
@@ -111,7 +111,7 @@ impl DurablePromise {
             "node {node} started on a disk that is neither what was durable nor that with the last batch: {}",
             describe_difference(recovered, &without_in_flight, &with_in_flight),
         );
-        broken(Rule::DurablePromise, description)
+        violated(Rule::DurablePromise, description)
     }
 
     /// Returns whether the disk of `node` belongs to a member of a cluster.
@@ -143,25 +143,25 @@ impl DurablePromise {
     }
 
     /// Checks that `node` uses a term as its fencing token only once that term is durable.
-    pub fn check_token(&self, node: u64, token: Term) -> Verdict {
+    pub fn check_fencing_token(&self, node: u64, token: Term) -> Verdict {
         if self.disks.get(&node).is_some_and(|disk| has_reached_term(&disk.durable, token)) {
             return Ok(());
         }
-        broken(
+        violated(
             Rule::DurablePromise,
             format!("node {node} shows the token {token} before that term is durable"),
         )
     }
 
     /// Checks that `node` tells another node of its removal only once it knows durably that the removal is committed.
-    pub fn check_dismissal(&self, node: u64, removed: NodeId, removal_index: LogIndex) -> Verdict {
-        if self.disks.get(&node).is_some_and(|disk| disk.commit_index() >= removal_index) {
+    pub fn check_removal_notice(&self, node: u64, removed: NodeId, removal_index: LogIndex) -> Verdict {
+        if self.disks.get(&node).is_some_and(|disk| disk.durable_commit_index() >= removal_index) {
             return Ok(());
         }
         let description = format!(
             "node {node} dismisses node {removed}, but may forget that index {removal_index} is committed"
         );
-        broken(Rule::DurablePromise, description)
+        violated(Rule::DurablePromise, description)
     }
 
     /// Checks that the promise of a message from `node` to `to` is durable.
@@ -171,8 +171,8 @@ impl DurablePromise {
         let is_durable = match &message.body {
             // A pre-vote promises nothing (Raft thesis §9.6).
             Body::PreVote(_) | Body::PreVoteResponse(_) => true,
-            Body::Vote(_) => has_voted(durable, message.term, node),
-            Body::VoteResponse(response) if response.granted => has_voted(durable, message.term, to),
+            Body::Vote(_) => is_vote_durable(durable, message.term, node),
+            Body::VoteResponse(response) if response.granted => is_vote_durable(durable, message.term, to),
             Body::AppendAccepted { index, .. } => {
                 // An acknowledgement of an earlier term may be sent together with the write that replaces its
                 // entries. The receiver cannot tell it from one that was delayed by the network.
@@ -195,13 +195,13 @@ impl DurablePromise {
             "node {node} sends {message:?}, but durable are {:?} and a log that ends at {last_position:?}",
             durable.hard_state
         );
-        broken(Rule::DurablePromise, description)
+        violated(Rule::DurablePromise, description)
     }
 }
 
 impl Disk {
     /// Returns the highest index that the node would still know to be committed after a crash.
-    fn commit_index(&self) -> LogIndex {
+    fn durable_commit_index(&self) -> LogIndex {
         let mut commit_index = self.durable.hard_state.commit;
         // A snapshot contains only committed entries.
         if let Some(installed_snapshot) = &self.durable.snapshot {
@@ -270,14 +270,14 @@ fn check_no_regression(node: u64, durable: &Durable, batch: &WriteBatch) -> Verd
         let changes_vote = after.term == before.term && before.vote.is_some() && after.vote != before.vote;
         if after.term < before.term || changes_vote {
             let description = format!("node {node} wrote {before:?}, and now writes {after:?}");
-            return broken(Rule::DurablePromise, description);
+            return violated(Rule::DurablePromise, description);
         }
     }
     if let Some(boot) = batch.boot
         && boot <= durable.boot
     {
         let description = format!("node {node} uses boot number {boot} again, after {}", durable.boot);
-        return broken(Rule::DurablePromise, description);
+        return violated(Rule::DurablePromise, description);
     }
     Ok(())
 }
@@ -301,7 +301,7 @@ fn has_reached_term(durable: &Durable, term: Term) -> bool {
 }
 
 /// Returns whether the vote for `candidate` in `term` is durable, or is obsolete because the disk has a later term.
-fn has_voted(durable: &Durable, term: Term, candidate: u64) -> bool {
+fn is_vote_durable(durable: &Durable, term: Term, candidate: u64) -> bool {
     let hard_state = durable.hard_state;
     let is_recorded = hard_state.term == term && hard_state.vote.map(NodeId::value) == Some(candidate);
     is_recorded || hard_state.term > term

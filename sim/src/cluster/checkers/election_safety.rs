@@ -3,7 +3,7 @@
 use rivven_cluster::id::Term;
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 
 /// Remembers the leader of each term.
 #[derive(Default)]
@@ -18,7 +18,7 @@ impl ElectionSafety {
         if first == node {
             return Ok(());
         }
-        broken(Rule::ElectionSafety, format!("nodes {first} and {node} both lead term {term}"))
+        violated(Rule::ElectionSafety, format!("nodes {first} and {node} both lead term {term}"))
     }
 }
 

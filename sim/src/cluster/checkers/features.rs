@@ -16,7 +16,7 @@ use rivven_cluster::session::{command_in, time_in};
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::StateMachine as _;
 
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 use crate::cluster::app::Application;
 use crate::cluster::scenario::Scenario;
 
@@ -33,7 +33,7 @@ pub struct Features {
     /// Nodes that have been members.
     members: BTreeSet<u64>,
     /// Cluster time before which every command must run at the latest level and version; `None` if that is not checked.
-    first_level_checked_until: Option<Duration>,
+    initial_level_checked_until: Option<Duration>,
     /// Latest version of the state machine that all initial members support.
     initial_version: u16,
 }
@@ -85,15 +85,15 @@ impl Features {
         let starts_on_earlier_release = shape.upgrade_at > 0;
         let is_checked = !starts_on_earlier_release && !is_upgraded_early && !has_early_fault;
         let election_timeout_min = Duration::from_millis(shape.election_min);
-        let first_level_checked_until = is_checked.then_some(election_timeout_min);
+        let initial_level_checked_until = is_checked.then_some(election_timeout_min);
         let first_release = 1;
         let initial_version = *app.machine_of(first_release).rules().versions().end();
-        Features { first_level_checked_until, initial_version, ..Features::default() }
+        Features { initial_level_checked_until, initial_version, ..Features::default() }
     }
 
     /// Returns whether the level of the first commands is checked.
-    pub(super) fn checks_first_level(&self) -> bool {
-        self.first_level_checked_until.is_some()
+    pub(super) fn checks_initial_level(&self) -> bool {
+        self.initial_level_checked_until.is_some()
     }
 
     /// Checks that a new cluster runs its first commands at the latest level and version.
@@ -108,10 +108,10 @@ impl Features {
         let is_client_command = command_in(payload).is_some();
         if is_client_command
             && let Some(cluster_time) = time_in(payload)
-            && let Some(checked_until) = self.first_level_checked_until
+            && let Some(checked_until) = self.initial_level_checked_until
             && cluster_time.elapsed() < checked_until
         {
-            return broken(
+            return violated(
                 Rule::Features,
                 format!("a new cluster executes a command at level {level} and version {version}"),
             );
@@ -134,7 +134,7 @@ impl Features {
     }
 
     /// Checks whether the process of `node` supports this feature level.
-    pub fn supports(&self, node: u64, level: u16) -> bool {
+    pub fn supports_level(&self, node: u64, level: u16) -> bool {
         self.supported_levels.get(&node).is_some_and(|levels| levels.current >= level)
     }
 
@@ -145,7 +145,7 @@ impl Features {
         if supported_level >= level {
             return Ok(());
         }
-        broken(
+        violated(
             Rule::Features,
             format!("node {node} supports level {supported_level}, and runs at level {level}"),
         )
@@ -167,16 +167,16 @@ impl Features {
         let description = format!(
             "node {node} understands level {supported_level} and is sent what came with level {required_level}"
         );
-        broken(Rule::Features, description)
+        violated(Rule::Features, description)
     }
 
     /// Checks a report of `node` that the cluster uses a feature level that it does not support.
-    pub fn check_outdated_report(&self, node: u64) -> Verdict {
+    pub fn check_unsupported_level_report(&self, node: u64) -> Verdict {
         let is_rolled_back = self.supported_levels.get(&node).is_some_and(SupportedLevels::is_rolled_back);
         if is_rolled_back || !self.members.contains(&node) {
             return Ok(());
         }
-        broken(Rule::Features, format!("the level was raised over the head of node {node}"))
+        violated(Rule::Features, format!("the level was raised over the head of node {node}"))
     }
 }
 
@@ -192,14 +192,17 @@ mod tests {
         let later_level = 2;
         let mut checker = Features::default();
         checker.on_start(1, FEATURE_LEVEL_FIRST);
-        assert_eq!(checker.check_outdated_report(1), Ok(()), "it is new");
+        assert_eq!(checker.check_unsupported_level_report(1), Ok(()), "it is new");
         checker.on_join(1);
         assert!(checker.on_receive(1, &message).is_err());
-        assert!(checker.check_outdated_report(1).is_err());
+        assert!(checker.check_unsupported_level_report(1).is_err());
         checker.on_start(1, later_level);
         assert_eq!(checker.on_receive(1, &message), Ok(()));
-        assert!(checker.check_outdated_report(1).is_err(), "it understands everything");
+        assert!(checker.check_unsupported_level_report(1).is_err(), "it understands everything");
         checker.on_start(1, FEATURE_LEVEL_FIRST);
-        assert_eq!((checker.on_receive(1, &message), checker.check_outdated_report(1)), (Ok(()), Ok(())));
+        assert_eq!(
+            (checker.on_receive(1, &message), checker.check_unsupported_level_report(1)),
+            (Ok(()), Ok(()))
+        );
     }
 }

@@ -5,7 +5,7 @@
 use rivven_cluster::id::Term;
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 
 /// Remembers which process has used each token.
 #[derive(Default)]
@@ -44,7 +44,7 @@ impl FencingTokens {
         let description = format!(
             "node {node} shows the token {token}, which node {first_node} has shown, or which is not above {highest_before_recovery}"
         );
-        broken(Rule::FencingTokens, description)
+        violated(Rule::FencingTokens, description)
     }
 
     /// Checks that the term in which `node` continues after a forced recovery is above every term that had a leader.
@@ -52,7 +52,7 @@ impl FencingTokens {
         if term > latest_leader_term.max(self.highest_before_recovery) {
             return Ok(());
         }
-        broken(
+        violated(
             Rule::FencingTokens,
             format!("node {node} continues in term {term}, although {latest_leader_term} had a leader"),
         )

@@ -8,7 +8,7 @@ use rivven_cluster::id::NodeId;
 use rivven_cluster::node::WriteBatch;
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 
 /// Remembers the pledges of each node.
 #[derive(Default)]
@@ -35,7 +35,7 @@ impl Formation {
         self.has_formed = true;
         match initial_voters.voters().iter().find(|voter| !self.has_pledged(**voter, initial_voters)) {
             None => Ok(()),
-            Some(unpledged_voter) => broken(
+            Some(unpledged_voter) => violated(
                 Rule::Formation,
                 format!(
                     "node {node} holds {initial_voters} for a cluster, which node {unpledged_voter} has not pledged"

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use rivven_cluster::node::{CallId, Event, Message, Output, Peer, Reply};
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 
 /// Remembers the calls that each node has answered since its role or term last changed.
 #[derive(Default)]
@@ -27,7 +27,7 @@ impl Forwards {
         {
             let is_first_answer = self.answered_calls.entry(node).or_default().insert(*call);
             if !is_first_answer {
-                return broken(Rule::Acknowledged, format!("node {node} answers {call:?} twice"));
+                return violated(Rule::Acknowledged, format!("node {node} answers {call:?} twice"));
             }
         }
         Ok(())

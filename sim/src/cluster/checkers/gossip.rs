@@ -10,7 +10,7 @@ use rivven_cluster::id::NodeId;
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::swim::{State, Swim};
 
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 
 /// Remembers the view that each node has of each member.
 #[derive(Default)]
@@ -60,21 +60,21 @@ impl Gossip {
     }
 
     /// Records that the views of `node` may have changed, because it has sent gossip or reported a SWIM event.
-    pub fn mark_unchecked(&mut self, node: u64) {
+    pub fn mark_views_changed(&mut self, node: u64) {
         self.unchecked_nodes.insert(node);
     }
 
     /// Checks that `node` gossips only after its boot number is durable.
     pub fn on_send(&mut self, node: u64) -> Verdict {
-        self.mark_unchecked(node);
+        self.mark_views_changed(node);
         if self.nodes_with_durable_boot.contains(&node) {
             return Ok(());
         }
-        broken(Rule::Gossip, format!("node {node} gossips before its boot number is durable"))
+        violated(Rule::Gossip, format!("node {node} gossips before its boot number is durable"))
     }
 
     /// Checks that no view of `node` has regressed, once the node has returned all outputs of a step.
-    pub fn on_drained(&mut self, node: u64, swim: &Swim) -> Verdict {
+    pub fn on_outputs_drained(&mut self, node: u64, swim: &Swim) -> Verdict {
         let has_gossiped = self.unchecked_nodes.remove(&node);
         if !has_gossiped {
             return Ok(());
@@ -92,7 +92,7 @@ impl Gossip {
                 let view = (current.epoch, current.state);
                 let description =
                     format!("node {node} held node {id} as {previous_view:?}, then as {view:?}");
-                return broken(Rule::Gossip, description);
+                return violated(Rule::Gossip, description);
             }
         }
         Ok(())
@@ -136,9 +136,9 @@ mod tests {
         assert!(gossip.on_send(1).is_err());
         gossip.on_written(1);
         assert_eq!(gossip.on_send(1), Ok(()));
-        assert_eq!(gossip.on_drained(1, &member(7)), Ok(()));
-        gossip.mark_unchecked(1);
-        assert!(gossip.on_drained(1, &member(6)).is_err(), "its epoch went back");
+        assert_eq!(gossip.on_outputs_drained(1, &member(7)), Ok(()));
+        gossip.mark_views_changed(1);
+        assert!(gossip.on_outputs_drained(1, &member(6)).is_err(), "its epoch went back");
         gossip.on_start(1);
         assert!(gossip.on_send(1).is_err(), "a new process has a new boot number");
     }

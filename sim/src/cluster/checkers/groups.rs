@@ -19,7 +19,7 @@ use rivven_cluster::kv::Entry;
 use rivven_cluster::partition::metadata::Metadata;
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::{Records, Rule, Verdict, broken};
+use super::{Records, Rule, Verdict, violated};
 use crate::cluster::app::formats::GROUP_NAME;
 use crate::cluster::app::names::FIRST_TOPIC;
 
@@ -49,13 +49,13 @@ pub enum GroupReport {
         /// Their offsets.
         offsets: Range<Offset>,
         /// Whether the records may be delivered again.
-        guarantee: Processed,
+        guarantee: ProcessingOutcome,
     },
 }
 
 /// Whether records that a member has processed may be delivered again.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Processed {
+pub enum ProcessingOutcome {
     /// They may be delivered again.
     AtLeastOnce,
     /// Their position is committed, so they must not be delivered again.
@@ -72,7 +72,7 @@ pub struct Groups {
     /// Whether the group skips the records from before its creation.
     begins_at_end: bool,
     /// Numbers of the partitions of each topic that had records when the group processed its first record of that topic.
-    initial_partitions: SortedMap<TopicId, BTreeSet<u32>>,
+    initially_written_partitions: SortedMap<TopicId, BTreeSet<u32>>,
     /// Whether the cluster may have lost committed positions.
     may_have_lost_commits: bool,
     processed_records: SortedMap<PartitionId, SortedMap<Offset, ProcessedRecord>>,
@@ -97,12 +97,12 @@ struct ProcessedRecord {
 
 impl Groups {
     /// Records a forced recovery, after which the cluster continues with one node.
-    pub fn on_recovery(&mut self) {
+    pub fn on_forced_recovery(&mut self) {
         self.may_have_lost_commits = true;
     }
 
     /// Checks a report of a member.
-    pub fn on_delivery(&mut self, report: GroupReport, record_checker: &Records) -> Verdict {
+    pub fn on_report(&mut self, report: GroupReport, record_checker: &Records) -> Verdict {
         match report {
             GroupReport::Processed { partition, offsets, guarantee } => {
                 return self.check_processed(partition, offsets, guarantee, record_checker);
@@ -126,21 +126,22 @@ impl Groups {
         &mut self,
         partition: PartitionId,
         offsets: Range<Offset>,
-        guarantee: Processed,
+        guarantee: ProcessingOutcome,
         record_checker: &Records,
     ) -> Verdict {
-        self.initial_partitions
+        self.initially_written_partitions
             .entry(partition.topic)
             .or_insert_with(|| record_checker.written_partitions(partition.topic));
-        let are_repeats_allowed = self.may_have_lost_commits || record_checker.may_have_lost(partition);
+        let are_repeats_allowed =
+            self.may_have_lost_commits || record_checker.may_have_lost_records(partition);
         for offset in (offsets.start.value()..offsets.end.value()).map(Offset::new) {
             // Creating the map entry marks the record as processed, whatever the guarantee.
             let record = self.processed_records.entry(partition).or_default().entry(offset).or_default();
-            if guarantee != Processed::Once {
+            if guarantee != ProcessingOutcome::Once {
                 continue;
             }
             if record.is_committed && !are_repeats_allowed {
-                return broken(
+                return violated(
                     Rule::Groups,
                     format!("the group has committed the record at {offset} of {partition} twice"),
                 );
@@ -190,12 +191,12 @@ impl Groups {
                 // The partition IDs differ if the topic was deleted and created again.
                 let is_commit_behind = committed_position.partition() == finished_position.partition()
                     && committed_position.offset() < finished_position.offset();
-                if is_commit_behind && !record_checker.may_have_lost(finished_position.partition()) {
+                if is_commit_behind && !record_checker.may_have_lost_records(finished_position.partition()) {
                     let description = format!(
                         "at index {index}, {} gives up {finished_position:?}, and has committed {committed_position:?}",
                         member.name
                     );
-                    return broken(Rule::Groups, description);
+                    return violated(Rule::Groups, description);
                 }
             }
         }
@@ -242,7 +243,7 @@ impl Groups {
         record_checker: &Records,
     ) -> Option<String> {
         // After a loss, offsets may be used again, so the records are compared by their values.
-        if let Some(remaining_records) = record_checker.records_after_loss(metadata, running_nodes, id)
+        if let Some(remaining_records) = record_checker.leader_records_after_loss(metadata, running_nodes, id)
             && !self.begins_at_end
         {
             let (missing_offset, _) =
@@ -259,8 +260,10 @@ impl Groups {
         let empty = SortedMap::new();
         let processed_by_offset = self.processed_records.get(&id).unwrap_or(&empty);
         // A group that begins at the end may skip the start of a partition, unless that was empty when the group started.
-        let was_empty_at_group_start =
-            self.initial_partitions.get(&id.topic).is_some_and(|initial| !initial.contains(&id.number));
+        let was_empty_at_group_start = self
+            .initially_written_partitions
+            .get(&id.topic)
+            .is_some_and(|initial| !initial.contains(&id.number));
         let first_required = if self.begins_at_end && !was_empty_at_group_start {
             // If the group has processed no record of the partition, it may have skipped all of them.
             let first_processed = *processed_by_offset.keys().next()?;
@@ -278,7 +281,7 @@ impl Groups {
 }
 
 /// Checks that no partition is in the keys of two members, after any change of the log.
-pub fn check_owners(changes: &[Change<Entry>]) -> Verdict {
+pub fn check_single_owner(changes: &[Change<Entry>]) -> Verdict {
     let group_keys = GroupKeys::new(GROUP_NAME, FIRST_TOPIC);
     let member_key_range = group_keys.members();
     let mut partitions_by_member = SortedMap::<&Bytes, BTreeSet<u32>>::new();
@@ -295,7 +298,7 @@ pub fn check_owners(changes: &[Change<Entry>]) -> Verdict {
             .flatten()
             .find(|partition_number| member.partitions.contains(partition_number))
         {
-            return broken(
+            return violated(
                 Rule::Groups,
                 format!("at index {index}, partition {partition_number} has two owners"),
             );
@@ -309,7 +312,7 @@ pub fn check_owners(changes: &[Change<Entry>]) -> Verdict {
 ///
 /// `transaction_sessions` maps the log index of each transaction that was sent in a session to the ID of that session. The ID is
 /// the log index at which the session was opened.
-pub fn check_commits(
+pub fn check_position_commits(
     changes: &[Change<Entry>],
     transaction_sessions: &SortedMap<LogIndex, LogIndex>,
 ) -> Verdict {
@@ -325,7 +328,7 @@ pub fn check_commits(
             && position_key_range.contains(key)
             && !member_sessions.values().any(|member_session| *member_session == Some(*session))
         {
-            return broken(
+            return violated(
                 Rule::Groups,
                 format!("at index {index}, session {session} commits, and is no member"),
             );
@@ -345,14 +348,14 @@ mod tests {
         let mut passes = |start, end, guarantee| {
             let offsets = Offset::new(start)..Offset::new(end);
             groups
-                .on_delivery(GroupReport::Processed { partition, offsets, guarantee }, &Records::default())
+                .on_report(GroupReport::Processed { partition, offsets, guarantee }, &Records::default())
                 .is_ok()
         };
         assert!(
-            passes(0, 5, Processed::CommitUnknown)
-                && passes(5, 8, Processed::Once)
-                && passes(0, 5, Processed::Once)
+            passes(0, 5, ProcessingOutcome::CommitUnknown)
+                && passes(5, 8, ProcessingOutcome::Once)
+                && passes(0, 5, ProcessingOutcome::Once)
         );
-        assert!(!passes(7, 9, Processed::Once));
+        assert!(!passes(7, 9, ProcessingOutcome::Once));
     }
 }

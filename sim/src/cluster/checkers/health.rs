@@ -13,7 +13,7 @@ use rivven_cluster::raft::Membership;
 use rivven_cluster::sorted_map::SortedMap;
 
 use super::readiness::CATCH_UP_VALIDITY;
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 
 /// Remembers when each node was last active, and the last health report.
 #[derive(Default)]
@@ -21,7 +21,7 @@ pub struct Health {
     /// Time of each node's last step, which shows that its process was running.
     last_step_at: SortedMap<u64, Duration>,
     /// Time at which each node was last the leader, or received a Raft message.
-    last_contact_at: SortedMap<u64, Duration>,
+    last_raft_contact_at: SortedMap<u64, Duration>,
     /// Time of the last committed change of the metadata.
     pub(super) metadata_changed_at: Duration,
     /// Time of the last committed change of the members.
@@ -44,8 +44,8 @@ impl Health {
     }
 
     /// Records that a node takes part in consensus.
-    pub fn record_contact(&mut self, node: u64, now: Duration) {
-        self.last_contact_at.insert(node, now);
+    pub fn record_raft_contact(&mut self, node: u64, now: Duration) {
+        self.last_raft_contact_at.insert(node, now);
     }
 
     /// Records the replication factors after a committed entry.
@@ -64,7 +64,7 @@ impl Health {
                 self.last_step_at.get(&node.value()).is_some_and(|at| *at >= called_at);
             // A node stays ready for `CATCH_UP_VALIDITY` after it has last caught up with a leader.
             let is_in_contact = self
-                .last_contact_at
+                .last_raft_contact_at
                 .get(&node.value())
                 .is_some_and(|at| *at + CATCH_UP_VALIDITY >= called_at);
             has_stepped_since_call && is_in_contact
@@ -82,24 +82,24 @@ pub(super) fn check_report(
 ) -> Verdict {
     let problem = match membership.members().find(|node| !active_members.contains(node)) {
         Some(node) => Some(format!("node {node} is out")),
-        None => metadata.and_then(describe_under_replication),
+        None => metadata.and_then(describe_unhealthy_partition),
     };
     if let Some(problem) = problem
         && report.is_healthy()
     {
-        return broken(Rule::Health, format!("the cluster is healthy, although {problem}"));
+        return violated(Rule::Health, format!("the cluster is healthy, although {problem}"));
     }
     let stoppable_members = report.members.iter().filter(|member| member.stop_obstacle.is_none());
     for MemberHealth { node, .. } in stoppable_members {
         if let Some(obstacle) = describe_stop_obstacle(*node, active_members, membership, metadata) {
-            return broken(Rule::Health, format!("node {node} can be stopped, although {obstacle}"));
+            return violated(Rule::Health, format!("node {node} can be stopped, although {obstacle}"));
         }
     }
     Ok(())
 }
 
 /// Describes a partition that has no leader, has too few in-sync replicas, or spans too few racks.
-pub(super) fn describe_under_replication(metadata: &Metadata) -> Option<String> {
+pub(super) fn describe_unhealthy_partition(metadata: &Metadata) -> Option<String> {
     let (id, partition) = metadata.all_partitions().find(|(id, partition)| {
         // A partition without a topic needs only the replicas that it has.
         let required_in_sync = match metadata.topic(id.topic) {

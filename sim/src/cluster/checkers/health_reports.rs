@@ -7,7 +7,7 @@ use rivven_cluster::id::NodeId;
 use rivven_cluster::node::{NotReady, Problem};
 use rivven_cluster::quic::ClusterHealth;
 
-use super::health::{HealthCall, check_report, describe_under_replication};
+use super::health::{HealthCall, check_report, describe_unhealthy_partition};
 use super::readiness::CATCH_UP_VALIDITY;
 use super::{Checkers, Rule};
 
@@ -15,7 +15,7 @@ impl Checkers {
     /// Checks a report of `cluster_health`, unless the nodes may have disagreed on the membership during the call.
     pub fn on_health_report(&mut self, called_at_ns: u64, report: ClusterHealth) {
         let called_at = Duration::from_nanos(called_at_ns);
-        let membership = self.committed.members();
+        let membership = self.committed_log.members();
         let lists_current_members = report.members.iter().map(|member| member.node).eq(membership.members());
         let is_membership_unchanged = self.health.members_changed_at < called_at;
         // Within `CATCH_UP_VALIDITY`, a node either learns of a change or stops being ready.
@@ -42,12 +42,12 @@ impl Checkers {
             return Some("`health` finds no leader".to_owned());
         }
         let is_running = |node: NodeId| running_nodes.contains(&node.value());
-        let membership = self.committed.members();
+        let membership = self.committed_log.members();
         let is_fully_replicated = membership.members().all(is_running)
             && self
                 .replayed_log
                 .metadata()
-                .is_some_and(|metadata| describe_under_replication(metadata).is_none());
+                .is_some_and(|metadata| describe_unhealthy_partition(metadata).is_none());
         let excused_reasons = self.excused_not_ready_reasons();
         // A suspended node is no member, and may have lost its disk for good since its suspension.
         let is_excused = |problem: &Problem| {

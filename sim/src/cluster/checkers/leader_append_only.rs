@@ -8,7 +8,7 @@ use rivven_cluster::node::WriteBatch;
 use rivven_cluster::raft::{Role, SoftState};
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::{LogMatching, Rule, Verdict, broken};
+use super::{LogMatching, Rule, Verdict, violated};
 
 /// Remembers the role and term of each node.
 #[derive(Default)]
@@ -32,14 +32,14 @@ impl LeaderAppendOnly {
         let Some(term) = self.leader_term(node) else { return Ok(()) };
         let Some(first_entry) = batch.entries.first() else { return Ok(()) };
         // A prefix has the term of its last entry, which here is the entry that the batch replaces.
-        let replaced_term = logs.prefix(node, first_entry.at.index).map(|prefix| prefix.term);
+        let replaced_term = logs.prefix_up_to(node, first_entry.at.index).map(|prefix| prefix.term);
         let replaces_own_entry = replaced_term == Some(term) && first_entry.at.term == term;
         if !replaces_own_entry {
             return Ok(());
         }
         let description =
             format!("node {node} leads term {term} and replaces its own entry at {:?}", first_entry.at);
-        broken(Rule::LeaderAppendOnly, description)
+        violated(Rule::LeaderAppendOnly, description)
     }
 
     /// Returns the term that `node` leads, or `None` if it is no leader.

@@ -2,7 +2,7 @@
 
 use rivven_cluster::id::Term;
 
-use super::{Committed, LogMatching, Rule, Verdict, broken};
+use super::{Committed, LogMatching, Rule, Verdict, violated};
 
 /// Checks the log on the disk of a new leader of `term`. The log was durable before the node asked for votes.
 ///
@@ -10,19 +10,19 @@ use super::{Committed, LogMatching, Rule, Verdict, broken};
 pub(super) fn check(node: u64, term: Term, logs: &LogMatching, committed: &Committed) -> Verdict {
     let Some(index) = committed.last_committed_before(term) else { return Ok(()) };
     // By log matching, an equal prefix means that all entries before it are equal.
-    if index < logs.first_index(node) {
+    if index < logs.snapshot_index(node) {
         // The entry is covered by a snapshot.
         return Ok(());
     }
-    match logs.prefix(node, index) {
-        Some(leader_prefix) if committed.prefix(index) != Some(leader_prefix) => {
+    match logs.prefix_up_to(node, index) {
+        Some(leader_prefix) if committed.prefix_up_to(index) != Some(leader_prefix) => {
             let description =
                 format!("node {node} leads, but has another log than was committed up to {index}");
-            broken(Rule::LeaderCompleteness, description)
+            violated(Rule::LeaderCompleteness, description)
         }
         None => {
             let description = format!("node {node} leads without the entry at {index}, which is committed");
-            broken(Rule::LeaderCompleteness, description)
+            violated(Rule::LeaderCompleteness, description)
         }
         Some(_) => Ok(()),
     }

@@ -22,7 +22,7 @@ use rivven_cluster::session::{
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::wire::codec;
 
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 use crate::cluster::app::SessionEnd;
 
 /// Index of the enum variant that opens a session, in the encoding of a log entry.
@@ -53,11 +53,11 @@ pub struct Leases {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum CommandEffect {
     /// The session has ended, or the command is a duplicate or empty.
-    Nothing,
+    NotExecuted,
     /// It is executed.
     Executes,
     /// It ends the session.
-    Ends,
+    EndsSession,
 }
 
 struct OpenSession {
@@ -71,8 +71,8 @@ struct OpenSession {
     /// Cluster time at which it expires.
     expires_at: Duration,
     /// Lowest sequence number of a command that may still be executed.
-    oldest_number: u64,
-    /// Sequence numbers of the commands that were executed, from `oldest_number` on.
+    executable_number_min: u64,
+    /// Sequence numbers of the commands that were executed, from `executable_number_min` on.
     executed_numbers: BTreeSet<u64>,
 }
 
@@ -141,7 +141,7 @@ impl Leases {
     }
 
     /// Applies an entry without a command: it opens a session unless the table is full, or it terminates sessions.
-    pub fn open_or_terminate(&mut self, index: LogIndex, entry: &[u8], feature_level: u16) {
+    pub fn apply_session_entry(&mut self, index: LogIndex, entry: &[u8], feature_level: u16) {
         if let Some(Termination { sessions: terminated_ids, release, .. }) = Termination::in_entry(entry) {
             for (_, session) in self.open_sessions.iter_mut().filter(|(id, _)| terminated_ids.contains(id)) {
                 session.is_terminated = true;
@@ -151,7 +151,7 @@ impl Leases {
                 }
             }
         }
-        let Some(lifetime) = lifetime_in(entry) else { return };
+        let Some(lifetime) = opened_session_lifetime(entry) else { return };
         let (caller, _) = split_caller(entry);
         let owner = caller.map(|caller| caller.principal);
         let is_restricted = caller.is_some_and(|caller| caller.is_restricted);
@@ -175,7 +175,7 @@ impl Leases {
                     is_terminated: false,
                     lifetime,
                     expires_at,
-                    oldest_number: 0,
+                    executable_number_min: 0,
                     executed_numbers,
                 },
             );
@@ -222,7 +222,7 @@ impl Leases {
         session.claimant = Some(principal);
         // The claimant cannot repeat the commands that were executed before its claim.
         if let Some(last_number) = session.executed_numbers.last() {
-            session.oldest_number = last_number + 1;
+            session.executable_number_min = last_number + 1;
         }
         true
     }
@@ -237,20 +237,20 @@ impl Leases {
     ) -> CommandEffect {
         let cluster_time = self.cluster_time;
         let Some(session) = self.open_sessions.get_mut(&ticket.session) else {
-            return CommandEffect::Nothing;
+            return CommandEffect::NotExecuted;
         };
         if session.expires_at <= cluster_time {
-            return CommandEffect::Nothing;
+            return CommandEffect::NotExecuted;
         }
         session.expires_at = cluster_time + session.lifetime;
         if !command.is_empty() || feature_level >= SESSIONS_END {
             // The client has received the answers below `ticket.oldest`, so the session forgets those commands.
-            session.oldest_number = session.oldest_number.max(ticket.oldest);
-            session.executed_numbers = session.executed_numbers.split_off(&session.oldest_number);
+            session.executable_number_min = session.executable_number_min.max(ticket.oldest);
+            session.executed_numbers = session.executed_numbers.split_off(&session.executable_number_min);
         }
         if !command.is_empty() {
-            let is_new =
-                ticket.number >= session.oldest_number && !session.executed_numbers.contains(&ticket.number);
+            let is_new = ticket.number >= session.executable_number_min
+                && !session.executed_numbers.contains(&ticket.number);
             if is_new {
                 session.executed_numbers.insert(ticket.number);
             }
@@ -258,30 +258,30 @@ impl Leases {
             if session.executed_numbers.len() > Knob::SessionAnswers.or(ANSWERS_MAX)
                 && let Some(dropped_number) = session.executed_numbers.pop_first()
             {
-                session.oldest_number = dropped_number + 1;
+                session.executable_number_min = dropped_number + 1;
             }
-            return if is_new { CommandEffect::Executes } else { CommandEffect::Nothing };
+            return if is_new { CommandEffect::Executes } else { CommandEffect::NotExecuted };
         }
         // An empty command only renews the session, unless it has the sequence number that ends it.
         if feature_level >= SESSIONS_END && ticket.number == Ticket::END {
             self.open_sessions.remove(&ticket.session);
             let end = SessionEnd { session: ticket.session, index };
             self.expected_ends.insert(end, EndCause::Requested);
-            return CommandEffect::Ends;
+            return CommandEffect::EndsSession;
         }
         self.renewal_count += 1;
-        CommandEffect::Nothing
+        CommandEffect::NotExecuted
     }
 
     /// Ends all sessions, as a forced recovery does, and returns their IDs.
-    pub fn on_recovery(&mut self) -> Vec<LogIndex> {
+    pub fn on_forced_recovery(&mut self) -> Vec<LogIndex> {
         let open_sessions = core::mem::take(&mut self.open_sessions);
         *self = Leases { cluster_time: self.cluster_time, ..Leases::default() };
         open_sessions.into_keys().collect()
     }
 
     /// Records that a state machine has learned of the end of a session.
-    pub fn record_end(&mut self, end: SessionEnd) {
+    pub fn record_session_end(&mut self, end: SessionEnd) {
         self.notified_ends.insert(end);
     }
 
@@ -308,7 +308,7 @@ impl Leases {
             let description = format!(
                 "session {session_id} expired at index {index}, {early_by:?} before its client expected that"
             );
-            return broken(Rule::Leases, description);
+            return violated(Rule::Leases, description);
         }
         Ok(())
     }
@@ -333,7 +333,7 @@ impl Leases {
 
     /// Compares the ends in the log with those that the state machines have learned of. The log was read up to `last_read_index`, and
     /// some state machine has applied it up to `applied_index`.
-    pub fn check(&self, last_read_index: LogIndex, applied_index: LogIndex) -> Verdict {
+    pub fn check_notified_ends(&self, last_read_index: LogIndex, applied_index: LogIndex) -> Verdict {
         let is_unexpected =
             |end: &&SessionEnd| end.index <= last_read_index && !self.expected_ends.contains_key(*end);
         if let Some(SessionEnd { session: session_id, index }) = self.notified_ends.iter().find(is_unexpected)
@@ -343,7 +343,7 @@ impl Leases {
             let description = format!(
                 "session {session_id} ended at index {index}, by the times in the log it ends at {expected_index:?}"
             );
-            return broken(Rule::Leases, description);
+            return violated(Rule::Leases, description);
         }
         let last_checked_index = last_read_index.min(applied_index);
         let is_missed =
@@ -351,14 +351,14 @@ impl Leases {
         if let Some(SessionEnd { session: session_id, index }) = self.expected_ends.keys().find(is_missed) {
             let description =
                 format!("no state machine has learned that session {session_id} ended at index {index}");
-            return broken(Rule::Leases, description);
+            return violated(Rule::Leases, description);
         }
         Ok(())
     }
 
     /// Checks that no session ended later than `delay_max` after its lifetime, once the cluster was healthy. `healthy_since_ns` is
     /// the simulated time from which the cluster counts as healthy.
-    pub fn check_delays(&self, healthy_since_ns: u64, delay_max: Duration) -> Verdict {
+    pub fn check_expiry_delays(&self, healthy_since_ns: u64, delay_max: Duration) -> Verdict {
         for (SessionEnd { session: session_id, .. }, cause) in &self.expected_ends {
             if let EndCause::Expired(Expiry { delay, committed_at_ns, .. }) = cause
                 && *committed_at_ns >= healthy_since_ns
@@ -366,7 +366,7 @@ impl Leases {
             {
                 let description =
                     format!("session {session_id} of a healthy cluster ended {delay:?} too late");
-                return broken(Rule::Leases, description);
+                return violated(Rule::Leases, description);
             }
         }
         Ok(())
@@ -390,11 +390,11 @@ fn split_caller(entry: &[u8]) -> (Option<EntryCaller>, &[u8]) {
 }
 
 fn opens_session(entry: &[u8]) -> bool {
-    lifetime_in(entry).is_some()
+    opened_session_lifetime(entry).is_some()
 }
 
 /// Returns the lifetime of the session that an entry opens, or `None` for any other entry.
-pub(super) fn lifetime_in(entry: &[u8]) -> Option<Duration> {
+pub(super) fn opened_session_lifetime(entry: &[u8]) -> Option<Duration> {
     let (_, body) = split_caller(entry);
     let (tag, _cluster_time, lifetime_ms): (u32, u64, u64) = codec::decode(body).ok()?;
     (tag == OPEN_SESSION_TAG).then_some(Duration::from_millis(lifetime_ms))
@@ -422,11 +422,11 @@ mod tests {
         let mut leases = Leases::default();
         let open_entry = Proposal::Open { lifetime: seconds(2) }.seal(at(seconds(1)));
         leases.advance_time(SESSION, &open_entry, LEASES, 0);
-        leases.open_or_terminate(SESSION, &open_entry, LEASES);
+        leases.apply_session_entry(SESSION, &open_entry, LEASES);
         let ticket = Ticket { session: SESSION, number: 1, oldest: 1 };
         let renewal = Proposal::Once { ticket, command: Bytes::new() }.seal(at(seconds(2)));
         assert_eq!(leases.advance_time(LogIndex::new(3), &renewal, LEASES, 0), []);
-        assert_eq!(leases.apply_command(LogIndex::new(3), &ticket, b"", LEASES), CommandEffect::Nothing);
+        assert_eq!(leases.apply_command(LogIndex::new(3), &ticket, b"", LEASES), CommandEffect::NotExecuted);
         let command = |time| Proposal::Command(Bytes::from("a")).seal(at(time));
         assert_eq!(leases.advance_time(LogIndex::new(4), &command(seconds(3)), LEASES, 0), []);
         assert_eq!(leases.advance_time(LogIndex::new(5), &command(ends), LEASES, 7), [SESSION]);
@@ -436,9 +436,9 @@ mod tests {
     fn check(ends: &[u64]) -> Verdict {
         let mut leases = log(seconds(4));
         for index in ends.iter() {
-            leases.record_end(SessionEnd { session: SESSION, index: LogIndex::new(*index) });
+            leases.record_session_end(SessionEnd { session: SESSION, index: LogIndex::new(*index) });
         }
-        leases.check(LogIndex::new(5), LogIndex::new(5))
+        leases.check_notified_ends(LogIndex::new(5), LogIndex::new(5))
     }
 
     #[test]
@@ -451,15 +451,19 @@ mod tests {
 
     #[test]
     fn late_session_expiry_in_a_healthy_cluster_is_a_violation() {
-        assert_eq!(log(seconds(5)).check_delays(0, seconds(1)), Ok(()));
-        assert_eq!(log(seconds(6)).check_delays(8, seconds(1)), Ok(()), "the cluster was not healthy yet");
-        assert!(log(seconds(6)).check_delays(7, seconds(1)).is_err());
+        assert_eq!(log(seconds(5)).check_expiry_delays(0, seconds(1)), Ok(()));
+        assert_eq!(
+            log(seconds(6)).check_expiry_delays(8, seconds(1)),
+            Ok(()),
+            "the cluster was not healthy yet"
+        );
+        assert!(log(seconds(6)).check_expiry_delays(7, seconds(1)).is_err());
     }
 
     #[test]
     fn duplicate_command_is_not_applied() {
         let mut leases = Leases::default();
-        leases.open_or_terminate(
+        leases.apply_session_entry(
             SESSION,
             &Proposal::Open { lifetime: seconds(2) }.seal(at(seconds(0))),
             LEASES,
@@ -469,11 +473,11 @@ mod tests {
             leases.apply_command(index, &Ticket { session: SESSION, number, oldest }, command, SESSIONS_END)
         };
         assert_eq!(renew(&mut leases, 1, 1, b"a"), CommandEffect::Executes);
-        assert_eq!(renew(&mut leases, 1, 1, b"a"), CommandEffect::Nothing);
+        assert_eq!(renew(&mut leases, 1, 1, b"a"), CommandEffect::NotExecuted);
         assert_eq!(renew(&mut leases, 3, 3, b"a"), CommandEffect::Executes);
-        assert_eq!(renew(&mut leases, 2, 2, b"a"), CommandEffect::Nothing, "its client has given it up");
-        assert_eq!(renew(&mut leases, Ticket::END, 4, b""), CommandEffect::Ends);
-        assert_eq!(renew(&mut leases, 4, 4, b"d"), CommandEffect::Nothing);
+        assert_eq!(renew(&mut leases, 2, 2, b"a"), CommandEffect::NotExecuted, "its client has given it up");
+        assert_eq!(renew(&mut leases, Ticket::END, 4, b""), CommandEffect::EndsSession);
+        assert_eq!(renew(&mut leases, 4, 4, b"d"), CommandEffect::NotExecuted);
         assert_eq!(leases.end_indexes(), BTreeSet::from([index]));
     }
 }

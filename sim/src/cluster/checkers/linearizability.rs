@@ -4,7 +4,7 @@ use core::ops::Range;
 
 use crate::cluster::app::Application;
 use crate::cluster::app::history::{History, Operation, Outcome};
-use crate::kit::linearizability::{RegisterCall, Undecided, linearizable_calls};
+use crate::kit::linearizability::{RegisterCall, Undecided, check_linearizable_calls};
 use crate::kit::rule::Verdict;
 
 /// Return time of a call whose outcome is unknown: it may take effect at any later time.
@@ -15,8 +15,8 @@ const NEVER_RETURNED: u64 = u64::MAX;
 /// # Errors
 ///
 /// [`Undecided`] if the search gave up on a register and no other register shows a violation.
-pub fn linearizable<A: Application>(app: &A, history: &History) -> Result<Verdict, Undecided> {
-    linearizable_calls(
+pub fn check_linearizable<A: Application>(app: &A, history: &History) -> Result<Verdict, Undecided> {
+    check_linearizable_calls(
         history.operations().iter().filter_map(|operation| timed_register_call(app, operation)),
     )
 }
@@ -25,7 +25,7 @@ pub fn linearizable<A: Application>(app: &A, history: &History) -> Result<Verdic
 ///
 /// The first one has the operations that began before the loss. The second one has the earlier operations whose effect `survives`
 /// the loss, and all later operations.
-pub(super) fn linearizable_across_loss<A: Application>(
+pub(super) fn check_linearizable_across_loss<A: Application>(
     app: &A,
     history: &History,
     loss_at_ns: u64,
@@ -45,9 +45,10 @@ pub(super) fn linearizable_across_loss<A: Application>(
         .operations()
         .iter()
         .filter(|operation| operation.called_ns >= loss_at_ns || survives(operation));
-    let verdict_before = linearizable_calls(operations_before.filter_map(call_before_loss))?;
-    let verdict_after =
-        linearizable_calls(operations_after.filter_map(|operation| timed_register_call(app, operation)))?;
+    let verdict_before = check_linearizable_calls(operations_before.filter_map(call_before_loss))?;
+    let verdict_after = check_linearizable_calls(
+        operations_after.filter_map(|operation| timed_register_call(app, operation)),
+    )?;
     Ok(verdict_before.and(verdict_after))
 }
 

@@ -12,7 +12,7 @@ use rivven_cluster::node::{Event, Input, LinkState, Message, Output, Peer, Rejec
 use rivven_cluster::partition::replicas::io;
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 
 /// Number of disk writes that a node may complete between a link coming up and its hello.
 const WRITES_BEFORE_HELLO_MAX: u64 = 2;
@@ -41,7 +41,7 @@ struct NodeState {
     /// Whether the node knows no Raft leader.
     is_leaderless: bool,
     /// Whether the last step has applied an entry. The node then answers its long polls for metadata changes, even without a change.
-    has_just_applied: bool,
+    has_applied_in_last_step: bool,
     /// Applied index at the end of the last step.
     applied_index: LogIndex,
     /// Number of heartbeats to the controller since the last fetch, while a fetch was due.
@@ -58,7 +58,7 @@ struct Link {
 impl NodeState {
     /// Returns whether a long poll for metadata changes has waited since an earlier step, and nothing was applied meanwhile.
     fn has_poll_waited_idle(&self, id: RequestId, reply_applied_index: LogIndex) -> bool {
-        let has_applied = reply_applied_index != self.applied_index || self.has_just_applied;
+        let has_applied = reply_applied_index != self.applied_index || self.has_applied_in_last_step;
         !has_applied && !self.step_requests.contains(&id)
     }
 
@@ -114,7 +114,7 @@ impl Links {
                     .iter()
                     .find(|(_, write_count)| **write_count > WRITES_BEFORE_HELLO_MAX)
                 {
-                    return broken(
+                    return violated(
                         Rule::Formation,
                         format!("node {node} does not greet the node at {address}"),
                     );
@@ -157,7 +157,7 @@ impl Links {
             {
                 let description =
                     format!("node {node} redirects a client to node {leader}, which it has lost");
-                return broken(Rule::Clients, description);
+                return violated(Rule::Clients, description);
             }
             // The reply to a long poll for metadata changes.
             Output::Reply { id, reply: Reply::Followed { commands, applied } }
@@ -167,7 +167,7 @@ impl Links {
             {
                 let description =
                     format!("node {node} has no leader, and reports that the metadata is unchanged");
-                return broken(Rule::Clients, description);
+                return violated(Rule::Clients, description);
             }
             _ => {}
         }
@@ -185,7 +185,7 @@ impl Links {
         if heartbeat_count <= HEARTBEATS_WITHOUT_FETCH_MAX {
             return Ok(());
         }
-        broken(
+        violated(
             Rule::Records,
             format!("node {node} follows a partition, and has not fetched for {heartbeat_count} heartbeats"),
         )
@@ -199,7 +199,8 @@ impl Links {
         let node_state = self.nodes.entry(node).or_default();
         let has_applied = node_state.applied_index != applied_index;
         node_state.applied_index = applied_index;
-        node_state.has_just_applied = has_applied || (has_more_work && node_state.has_just_applied);
+        node_state.has_applied_in_last_step =
+            has_applied || (has_more_work && node_state.has_applied_in_last_step);
         node_state.requests_since_link_change.clear();
         if !has_more_work {
             node_state.step_requests.clear();

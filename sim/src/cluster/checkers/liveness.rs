@@ -6,7 +6,7 @@
 
 use rivven_cluster::ClientError;
 
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 use crate::cluster::app::history::{History, Operation, Outcome};
 use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::scenario::shape::Shape;
@@ -19,14 +19,14 @@ impl Liveness {
     /// Checks that every call has succeeded that began after the cluster had time to recover.
     pub fn check(shape: &Shape, history: &History) -> Verdict {
         let Some(Operation { ticket, called_ns, outcome, .. }) =
-            required_calls(shape, history).find(|operation| has_failed(operation))
+            calls_that_must_succeed(shape, history).find(|operation| has_failed(operation))
         else {
             return Ok(());
         };
         let healed_phrase =
             if *called_ns < shape.quorum_until * MILLISECOND { "a quorum was" } else { "all nodes were" };
         let bound_ms = shape.recovery_bound_ms();
-        broken(
+        violated(
             Rule::Liveness,
             format!("{bound_ms} ms after {healed_phrase} healed, {ticket:?} ended as {outcome:?}"),
         )
@@ -62,7 +62,10 @@ impl Liveness {
 /// Iterates over the calls that must succeed.
 ///
 /// A call of the quorum phase must also return in that phase, since healing the last nodes may disturb the calls in flight.
-pub(super) fn required_calls<'a>(shape: &Shape, history: &'a History) -> impl Iterator<Item = &'a Operation> {
+pub(super) fn calls_that_must_succeed<'a>(
+    shape: &Shape,
+    history: &'a History,
+) -> impl Iterator<Item = &'a Operation> {
     let recovered_at_ns = |healed_at_ms: u64| (healed_at_ms + shape.recovery_bound_ms()) * MILLISECOND;
     let quorum_phase = recovered_at_ns(shape.faults_until)..shape.quorum_until * MILLISECOND;
     // With `Trial::Lasting`, `Rule::Availability` checks the calls of the quorum phase instead.
@@ -77,11 +80,11 @@ pub(super) fn required_calls<'a>(shape: &Shape, history: &'a History) -> impl It
 
 /// Returns whether a call has failed or has an unknown outcome, except for lack of a session.
 fn has_failed(operation: &Operation) -> bool {
-    !matches!(operation.outcome, Outcome::Done { .. }) && !lacks_session(operation)
+    !matches!(operation.outcome, Outcome::Done { .. }) && !has_hit_session_limit(operation)
 }
 
 /// Returns whether a call was rejected because the session table was full, which is a documented limit.
-pub(super) fn lacks_session(operation: &Operation) -> bool {
+pub(super) fn has_hit_session_limit(operation: &Operation) -> bool {
     matches!(&operation.outcome, Outcome::Failed { reason } if *reason == ClientError::TooManySessions.to_string())
 }
 
@@ -100,8 +103,8 @@ mod tests {
         shape.ends = 50_000;
         let mut history = History::default();
         let ticket = Ticket { client: 1, operation: 1 };
-        history.call(ticket, Call::Command(Bytes::new()), called_ms * 1_000_000);
-        history.end(ticket, called_ms * 1_000_000 + 1, outcome);
+        history.record_call(ticket, Call::Command(Bytes::new()), called_ms * 1_000_000);
+        history.record_outcome(ticket, called_ms * 1_000_000 + 1, outcome);
         Liveness::check(&shape, &history)
     }
 

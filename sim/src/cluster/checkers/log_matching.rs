@@ -11,7 +11,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::wire::codec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 
 /// Remembers the hash of each log prefix.
 #[derive(Default)]
@@ -74,21 +74,21 @@ impl LogMatching {
                 self.membership_changes.insert(entry.at, change.clone());
             }
             let Some(hash) = log.append(entry) else {
-                return broken(Rule::LogMatching, format!("node {node} writes {:?} after a gap", entry.at));
+                return violated(Rule::LogMatching, format!("node {node} writes {:?} after a gap", entry.at));
             };
             let FirstWrite { node: first_node, hash: first_hash } =
                 *self.first_writes.entry(entry.at).or_insert(FirstWrite { node, hash });
             if hash != first_hash {
                 let description =
                     format!("the logs of nodes {first_node} and {node} differ up to {:?}", entry.at);
-                return broken(Rule::LogMatching, description);
+                return violated(Rule::LogMatching, description);
             }
         }
         Ok(())
     }
 
     /// Returns the prefixes of the log on a disk, from its snapshot on.
-    pub fn prefixes_of(&self, durable: &Durable) -> Vec<(LogIndex, Prefix)> {
+    pub fn prefixes_on_disk(&self, durable: &Durable) -> Vec<(LogIndex, Prefix)> {
         let Some(snapshot) = &durable.snapshot else { return Vec::new() };
         let mut log = HashedLog::default();
         let replaced_prefix_hash = self.first_writes.get(&snapshot.at).map(|first_write| first_write.hash);
@@ -106,12 +106,12 @@ impl LogMatching {
     }
 
     /// Returns the index of the snapshot with which the log of `node` begins, or 0 if the node has no log.
-    pub fn first_index(&self, node: u64) -> LogIndex {
+    pub fn snapshot_index(&self, node: u64) -> LogIndex {
         LogIndex::new(self.logs.get(&node).map_or(0, |log| log.snapshot_index))
     }
 
     /// Returns the log prefix of `node` up to an index.
-    pub fn prefix(&self, node: u64, index: LogIndex) -> Option<Prefix> {
+    pub fn prefix_up_to(&self, node: u64, index: LogIndex) -> Option<Prefix> {
         let log = self.logs.get(&node)?;
         log.prefixes.get(log.offset_of(index)?).copied()
     }

@@ -16,7 +16,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::StateMachine;
 use rivven_cluster::time::Instant;
 
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 use crate::cluster::app::recorded::{INJECTED_FAULT_MESSAGE, Recorded};
 
 /// Shortest time between two attempts to restore a snapshot.
@@ -42,7 +42,7 @@ pub struct StateMachines {
 struct Process {
     /// Last index of the log after the previous step. It is `None` if the leader had queued commands then, because it may still
     /// append those while it lags.
-    previous_last_index: Option<LogIndex>,
+    previous_step_last_index: Option<LogIndex>,
     /// Index of a command that the node has appended and sent in this step.
     sent_command_index: Option<LogIndex>,
     /// The last timers that the node has written to its log.
@@ -62,7 +62,7 @@ struct Process {
 #[derive(Clone, Copy)]
 struct TimerBurst {
     last_entry_at: Position,
-    time: Option<ClusterTime>,
+    cluster_time: Option<ClusterTime>,
     entry_count: u64,
 }
 
@@ -74,7 +74,7 @@ struct OverdueTimer {
     /// Number of commands that have overtaken the timer.
     overtaking_count: u64,
     /// The last command that `overtaking_count` includes.
-    last_overtaking: WrittenCommand,
+    last_counted_command: WrittenCommand,
 }
 
 #[derive(Clone, Copy)]
@@ -104,13 +104,14 @@ impl StateMachines {
         } = output
         {
             let is_appended_in_step = |entry: &Entry| {
-                process.previous_last_index.is_some_and(|last_index| entry.at.index > last_index)
+                process.previous_step_last_index.is_some_and(|last_index| entry.at.index > last_index)
             };
-            let new_command = entries.iter().find(|entry| is_appended_in_step(entry) && is_command(entry));
+            let new_command =
+                entries.iter().find(|entry| is_appended_in_step(entry) && is_state_machine_command(entry));
             process.sent_command_index = new_command.map(|entry| entry.at.index);
         } else if let Output::Write(batch) = output {
             for entry in &batch.entries {
-                process.record_written(entry);
+                process.record_written_entry(entry);
             }
         } else if let Output::Event(Event::SnapshotUnreadable { reason }) = output
             && reason.contains(INJECTED_FAULT_MESSAGE)
@@ -127,7 +128,7 @@ impl StateMachines {
         local_time: Instant,
     ) -> Verdict {
         let process = self.processes.entry(node).or_default();
-        process.previous_last_index = match running_node.indexes() {
+        process.previous_step_last_index = match running_node.indexes() {
             Some(indexes) if running_node.commands_waiting() == 0 => Some(indexes.last),
             Some(_) | None => None,
         };
@@ -135,7 +136,7 @@ impl StateMachines {
             process.has_failed_to_restore = false;
             let previous_failure_at = process.restore_failed_at.replace(local_time);
             if previous_failure_at.is_some_and(|failed_at| local_time < failed_at + RESTORE_BACKOFF) {
-                return broken(
+                return violated(
                     Rule::Efficiency,
                     format!("node {node} fails to restore one snapshot right after another"),
                 );
@@ -150,7 +151,7 @@ impl StateMachines {
         }
         let lag = running_node.health().apply_lag;
         if self.apply_lag_max.is_some_and(|lag_max| lag >= lag_max) {
-            return broken(
+            return violated(
                 Rule::Resources,
                 format!("node {node} appends a command at {index} while it is {lag:?} behind"),
             );
@@ -160,18 +161,18 @@ impl StateMachines {
 }
 
 /// Returns whether an entry has a command for the state machine. An empty command only renews or ends a session.
-fn is_command(entry: &Entry) -> bool {
+fn is_state_machine_command(entry: &Entry) -> bool {
     let Some(payload) = entry.command() else { return false };
     command_in(payload).is_some_and(|(_ticket, command)| !command.is_empty())
 }
 
 impl Process {
-    fn record_written(&mut self, entry: &Entry) {
+    fn record_written_entry(&mut self, entry: &Entry) {
         let Some(payload) = entry.command() else { return };
         if is_timer(payload) {
             self.overdue_timer = None;
             self.record_timer(entry.at, time_in(payload));
-        } else if is_command(entry) {
+        } else if is_state_machine_command(entry) {
             self.written_command =
                 time_in(payload).map(|time| WrittenCommand { index: entry.at.index, time: time.elapsed() });
         }
@@ -202,16 +203,16 @@ impl Process {
         let overdue = self.overdue_timer.get_or_insert(OverdueTimer {
             deadline,
             overtaking_count: 1,
-            last_overtaking: written_command,
+            last_counted_command: written_command,
         });
-        let is_last_counted_applied = overdue.last_overtaking.index <= indexes.applied;
-        if is_last_counted_applied && overdue.last_overtaking.time + OVERTAKING_INTERVAL <= time {
+        let is_last_counted_applied = overdue.last_counted_command.index <= indexes.applied;
+        if is_last_counted_applied && overdue.last_counted_command.time + OVERTAKING_INTERVAL <= time {
             overdue.overtaking_count += 1;
-            overdue.last_overtaking = written_command;
+            overdue.last_counted_command = written_command;
         }
         if overdue.overtaking_count > OVERTAKING_COMMANDS_MAX {
             let description = format!("node {node} has not fired the timer for {deadline:?} by {time:?}");
-            return broken(Rule::Liveness, description);
+            return violated(Rule::Liveness, description);
         }
         Ok(())
     }
@@ -219,13 +220,16 @@ impl Process {
     /// Adds a timer entry to the latest burst, or begins a new burst with it.
     fn record_timer(&mut self, at: Position, time: Option<ClusterTime>) {
         match &mut self.latest_burst {
-            Some(burst) if burst.last_entry_at.term == at.term && burst.time == time => {
+            Some(burst) if burst.last_entry_at.term == at.term && burst.cluster_time == time => {
                 burst.last_entry_at = at;
                 burst.entry_count += 1;
             }
             Some(_) | None => {
-                self.previous_burst =
-                    self.latest_burst.replace(TimerBurst { last_entry_at: at, time, entry_count: 1 })
+                self.previous_burst = self.latest_burst.replace(TimerBurst {
+                    last_entry_at: at,
+                    cluster_time: time,
+                    entry_count: 1,
+                })
             }
         }
     }
@@ -245,14 +249,14 @@ impl Process {
                 "node {node} appends {} timers after a burst of {}",
                 burst.entry_count, previous_burst.entry_count
             );
-            return broken(Rule::Resources, description);
+            return violated(Rule::Resources, description);
         }
         if previous_burst.last_entry_at.index > indexes.applied {
             let description = format!(
                 "node {node} appends a timer before it has applied the one at {}",
                 previous_burst.last_entry_at.index
             );
-            return broken(Rule::Resources, description);
+            return violated(Rule::Resources, description);
         }
         Ok(())
     }

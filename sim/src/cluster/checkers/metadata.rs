@@ -13,7 +13,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::wire::codec;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 
 /// Checks the metadata of each node, against the invariants and against what all nodes have had before.
 #[derive(Default)]
@@ -82,7 +82,7 @@ impl MetadataRules {
     }
 
     /// Checks the metadata of `node` at the end of a step, if it has changed.
-    pub fn on_drained(&mut self, node: u64, metadata: &Metadata) -> Verdict {
+    pub fn on_outputs_drained(&mut self, node: u64, metadata: &Metadata) -> Verdict {
         let Some(index) = self.unchecked_changes.remove(&node) else { return Ok(()) };
         let hash = xxh3_64(&codec::encode(metadata));
         self.current_hashes.insert(node, hash);
@@ -100,7 +100,7 @@ impl MetadataRules {
 
     fn check(&mut self, node: u64, index: LogIndex, hash: u64, metadata: &Metadata) -> Verdict {
         let violation =
-            |description: String| broken(Rule::Metadata, format!("node {node} at {index}: {description}"));
+            |description: String| violated(Rule::Metadata, format!("node {node} at {index}: {description}"));
         let first = *self.first_hashes.entry(index).or_insert(FirstHash { hash, node });
         if first.hash != hash {
             return violation(format!("its metadata is not that of node {} at the same index", first.node));
@@ -331,21 +331,21 @@ pub(super) mod tests {
         let (at, state) = metadata();
         let mut rules = MetadataRules::default();
         assert!(!rules.has_unchecked_change(1), "nothing is new");
-        assert_eq!(rules.on_drained(1, &state), Ok(()));
+        assert_eq!(rules.on_outputs_drained(1, &state), Ok(()));
         for node in [1, 2] {
             rules.on_change(node, at);
             assert!(rules.has_unchecked_change(node));
-            assert_eq!(rules.on_drained(node, &state), Ok(()));
+            assert_eq!(rules.on_outputs_drained(node, &state), Ok(()));
         }
         rules.on_change(3, at);
-        assert!(rules.on_drained(3, &Metadata::default()).is_err());
+        assert!(rules.on_outputs_drained(3, &Metadata::default()).is_err());
 
         let mut other = state.clone();
         assert_eq!(other.apply(at.next(), &fence(&state, 1)).0, Ok(Outcome::Changed));
         let mut rules = MetadataRules::default();
         rules.leaders.insert((place(&other), LeaderEpoch::new(2)), Some(id(3)));
         rules.on_change(1, at.next());
-        assert!(rules.on_drained(1, &other).is_err(), "node 3 led in epoch 2, and now node 2 does");
+        assert!(rules.on_outputs_drained(1, &other).is_err(), "node 3 led in epoch 2, and now node 2 does");
     }
 
     pub fn place(metadata: &Metadata) -> PartitionId {
@@ -387,7 +387,7 @@ pub(super) mod tests {
         assert!(rules.describe_unsettled(&BTreeSet::from([1]), []).is_some(), "nothing was ever seen");
         for node in 1..=3 {
             rules.on_change(node, at);
-            assert_eq!(rules.on_drained(node, &state), Ok(()));
+            assert_eq!(rules.on_outputs_drained(node, &state), Ok(()));
         }
         assert_eq!(rules.describe_unsettled(&BTreeSet::from([1, 2, 3]), []), None);
         assert!(rules.describe_unsettled(&BTreeSet::from([1, 2, 4]), []).is_some(), "node 4 never came");

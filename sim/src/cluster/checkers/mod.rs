@@ -98,7 +98,7 @@ pub use self::features::{Features, required_level_of};
 pub use self::fencing_tokens::FencingTokens;
 pub use self::formation::Formation;
 pub use self::gossip::Gossip;
-pub use self::groups::{GroupReport, Processed};
+pub use self::groups::{GroupReport, ProcessingOutcome};
 pub use self::leader_append_only::LeaderAppendOnly;
 pub use self::leases::Leases;
 pub use self::liveness::Liveness;
@@ -110,14 +110,14 @@ pub use self::one_cluster::OneCluster;
 pub use self::records::{ClientResponse, Records, ReplicaState, Restored};
 pub use self::service::{CallReport, Needs};
 pub use self::session_ids::SessionIds;
-pub use self::state_machine_safety::{Describe, StateMachineSafety};
+pub use self::state_machine_safety::{DescribeCommand, StateMachineSafety};
 pub use self::stored::Stored;
 pub use self::survivor::Survivor;
 pub use self::tally::{Count, Tally};
 pub use self::transactions::{CommandContext, Transactions};
 pub use self::watches::{WatchResponse, Watches};
-pub use crate::cluster::checkers::linearizability::linearizable;
-pub use crate::kit::linearizability::{Undecided, linearizable_calls};
+pub use crate::cluster::checkers::linearizability::check_linearizable;
+pub use crate::kit::linearizability::{Undecided, check_linearizable_calls};
 pub use crate::kit::rule::{Rule, Verdict, Violation};
 
 use self::cluster_time::ClusterTime;
@@ -137,12 +137,12 @@ use self::promises::Promises;
 use self::read_indexes::ReadIndexes;
 use self::read_leases::ReadLeases;
 use self::readiness::Readiness;
-use self::recovery::Recovery;
+use self::recovery::RecoveryPeriod;
 pub(crate) use self::resources::LogUsage;
 use self::service::Service;
 use self::steps::Steps;
 use self::uneven_clocks::UnevenClocks;
-use crate::kit::rule::broken;
+use crate::kit::rule::violated;
 
 /// All checkers of a run. A `u64` that stands for a node is the value of its [`NodeId`].
 #[derive(Default)]
@@ -153,7 +153,7 @@ pub struct Checkers {
     append_only: LeaderAppendOnly,
     log_matching: LogMatching,
     /// The committed log and its memberships.
-    committed: Committed,
+    committed_log: Committed,
     /// Checks that the term and the indexes of a node never go back.
     monotonicity: Monotone,
     /// The commands that the state machines have applied, with their results.
@@ -165,10 +165,10 @@ pub struct Checkers {
     /// Checks the state that a node finds on a damaged disk.
     stored_state: Stored,
     gossip: Gossip,
-    metadata: MetadataRules,
+    metadata_rules: MetadataRules,
     records: Records,
     /// Checks for a split brain, and knows the *foreign* nodes, which belong to a second cluster.
-    one_cluster: OneCluster,
+    split_brain: OneCluster,
     session_ids: SessionIds,
     fencing_tokens: FencingTokens,
     /// The checkers' own replica of the cluster state, built from the committed log. It also checks partition reassignments.
@@ -200,7 +200,7 @@ pub struct Checkers {
     /// Checks that no node disrupts a working leader, and that no leader outlasts its quorum.
     disruption: Disruption,
     /// Checks that the work of each step is bounded.
-    steps: Steps,
+    step_budgets: Steps,
     /// Checks how nodes cope with a slow or failing state machine.
     state_machines: StateMachines,
     databases: Databases,
@@ -216,13 +216,13 @@ pub struct Checkers {
     /// Bytes that the latest backup has written so far.
     pub(crate) backup_bytes: usize,
     /// Bytes of application state that nodes have fetched so far to replace a missing state.
-    pub(crate) fetched_bytes: u64,
+    pub(crate) fetched_state_bytes: u64,
     /// The time in which the cluster must become healthy again after the faults.
-    pub(crate) recovery_period: Recovery,
+    pub(crate) recovery_period: RecoveryPeriod,
     /// Knows when a clock has jumped or drifted.
     uneven_clocks: UnevenClocks,
     /// Checks availability: a client's call succeeds if the nodes that it needs are free of faults.
-    service: Service,
+    availability: Service,
     health: Health,
     /// Checks that each request gets exactly one reply.
     request_replies: Conservation,
@@ -231,14 +231,14 @@ pub struct Checkers {
     /// Simulated time since the run began.
     now: Duration,
     /// Last index of the longest log so far.
-    last_index: LogIndex,
+    highest_log_index: LogIndex,
     /// Highest commit index of any node so far.
-    commit_index: LogIndex,
+    highest_commit_index: LogIndex,
     /// The latest term with a leader, and that leader.
-    latest_leader: Leadership,
+    latest_leadership: Leadership,
     /// Whether a planned fault makes the snapshots of the application undecodable at some time.
     expects_unreadable_state: bool,
-    divergence: InjectedDivergence,
+    injected_divergence: InjectedDivergence,
     /// Nodes that an operator wants to remove.
     nodes_to_remove: BTreeSet<NodeId>,
     /// Nodes whose disks may have lost or changed data without an error.
@@ -252,9 +252,9 @@ pub struct Checkers {
     /// Nodes whose disks were wiped at least once.
     wiped_nodes: BTreeSet<u64>,
     /// Last index of the longest log at the time of the latest wipe of a disk.
-    last_index_at_wipe: LogIndex,
+    highest_log_index_at_wipe: LogIndex,
     /// Nodes whose stores were quarantined and that have made nothing durable since.
-    awaiting_first_write: BTreeSet<u64>,
+    nodes_awaiting_first_write: BTreeSet<u64>,
     /// Nodes that run on an empty store because their damaged one was quarantined.
     quarantined_nodes: BTreeSet<u64>,
     /// Nodes that a planned fault makes send forged messages.
@@ -307,7 +307,7 @@ impl Checkers {
     /// Records the verdict of a checker, or the exemption that excuses a violation.
     fn record_unless_excused(&mut self, is_excused: bool, exemption: Exemption, verdict: Verdict) {
         if verdict.is_err() && is_excused {
-            self.exempt(exemption);
+            self.record_exemption(exemption);
         } else {
             self.record_verdict(verdict);
         }
@@ -337,7 +337,7 @@ impl Checkers {
     }
 
     /// Records that a case is not checked.
-    pub fn exempt(&mut self, exemption: Exemption) {
+    pub fn record_exemption(&mut self, exemption: Exemption) {
         self.tally.count_exemption(exemption);
     }
 
@@ -348,13 +348,13 @@ impl Checkers {
 
     /// Records that a rule was broken.
     pub fn record_violation(&mut self, rule: Rule, description: String) {
-        self.record_verdict(broken(rule, description));
+        self.record_verdict(violated(rule, description));
     }
 
     /// Stops checking most rules after a fault that Raft does not tolerate. Only [`Rule::Invariant`] and
     /// [`Rule::Stored`] are still checked.
     pub fn stop_checking(&mut self, exemption: Exemption) {
-        self.exempt(exemption);
+        self.record_exemption(exemption);
         self.has_stopped_checking = true;
         self.coordination = None;
         let still_checked = [Rule::Invariant, Rule::Stored];
@@ -364,7 +364,7 @@ impl Checkers {
     /// Excludes a node from most checks: it counts as damaged, and as a member of another cluster.
     pub fn ignore_node(&mut self, node: u64) {
         self.damaged_nodes.insert(node);
-        self.one_cluster.mark_foreign(node);
+        self.split_brain.mark_foreign(node);
     }
 
     /// Checks whether a fault occurred that Raft does not tolerate (see [`Checkers::stop_checking`]).
@@ -377,7 +377,7 @@ impl Checkers {
 ///
 /// The checkers' own replica is preferred: nodes of earlier releases do not expose their metadata, and a node that replays its log
 /// has outdated metadata. The nodes' metadata is used only while that replica lacks an entry, as after a forced recovery.
-fn newest_metadata<'a>(
+fn find_latest_metadata<'a>(
     replayed_log: &'a CompleteCopies,
     node_metadata: &'a MetadataRules,
 ) -> Option<&'a Metadata> {

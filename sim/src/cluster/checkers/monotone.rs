@@ -4,7 +4,7 @@ use rivven_cluster::id::{LogIndex, Term};
 use rivven_cluster::raft::Indexes;
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 
 /// Remembers the last term, commit index and applied index of each process.
 #[derive(Default)]
@@ -19,7 +19,7 @@ impl Monotone {
     }
 
     /// Checks the term and the indexes of `node`.
-    pub fn on_drained(&mut self, node: u64, term: Term, indexes: Indexes) -> Verdict {
+    pub fn on_outputs_drained(&mut self, node: u64, term: Term, indexes: Indexes) -> Verdict {
         let current = (term, indexes.commit, indexes.applied);
         let previous = self.last_seen.insert(node, current).unwrap_or(current);
         let (previous_term, previous_commit, previous_applied) = previous;
@@ -31,7 +31,7 @@ impl Monotone {
         }
         let description =
             format!("node {node} went from (term, commit, applied) {previous:?} to {current:?}, {indexes:?}");
-        broken(Rule::Monotone, description)
+        violated(Rule::Monotone, description)
     }
 }
 
@@ -47,11 +47,14 @@ mod tests {
     #[test]
     fn regression_without_a_restart_is_a_violation() {
         let mut checker = Monotone::default();
-        assert_eq!(checker.on_drained(1, Term::new(2), indexes(5, 5)), Ok(()));
-        assert!(checker.on_drained(1, Term::new(2), indexes(4, 4)).is_err());
+        assert_eq!(checker.on_outputs_drained(1, Term::new(2), indexes(5, 5)), Ok(()));
+        assert!(checker.on_outputs_drained(1, Term::new(2), indexes(4, 4)).is_err());
         checker.on_start(1);
-        assert_eq!(checker.on_drained(1, Term::new(2), indexes(3, 2)), Ok(()));
-        assert!(checker.on_drained(1, Term::new(1), indexes(3, 2)).is_err());
-        assert!(checker.on_drained(2, Term::new(1), indexes(3, 4)).is_err(), "applied is past commit");
+        assert_eq!(checker.on_outputs_drained(1, Term::new(2), indexes(3, 2)), Ok(()));
+        assert!(checker.on_outputs_drained(1, Term::new(1), indexes(3, 2)).is_err());
+        assert!(
+            checker.on_outputs_drained(2, Term::new(1), indexes(3, 4)).is_err(),
+            "applied is past commit"
+        );
     }
 }

@@ -17,7 +17,7 @@ use rivven_cluster::id::LogIndex;
 use rivven_cluster::kv::{self, Operation, Range, Transaction};
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 
 /// The period in which a participant was a holder, and relied on its entry.
 #[derive(Clone, Debug)]
@@ -29,7 +29,7 @@ pub struct Tenure {
     /// Fencing token: the index at which its key was created.
     pub token: LogIndex,
     /// Last index of the log when it proceeded. The state that let it proceed has this index or a lower one.
-    pub proceeded_by_index: LogIndex,
+    pub granted_by_index: LogIndex,
     /// Time when it learned that it may proceed, in nanoseconds.
     pub began_ns: u64,
     /// Time when it no longer relied on its entry, in nanoseconds.
@@ -98,8 +98,8 @@ fn check_log_order(tenure: &Tenure, entries: &SortedMap<LogIndex, QueueEntry<'_>
     let own_entry = entries.get(&tenure.token);
     // The state that let the holder proceed still had its entry, so that state precedes the entry's deletion.
     let grant_index_max = match own_entry.and_then(|entry| entry.deletion_index) {
-        Some(deletion_index) => LogIndex::new(deletion_index.value() - 1).min(tenure.proceeded_by_index),
-        None => tenure.proceeded_by_index,
+        Some(deletion_index) => LogIndex::new(deletion_index.value() - 1).min(tenure.granted_by_index),
+        None => tenure.granted_by_index,
     };
     let entries_ahead = || entries_at(grant_index_max).filter(|(token, _)| **token < tenure.token);
     let exclusive_count =
@@ -107,7 +107,7 @@ fn check_log_order(tenure: &Tenure, entries: &SortedMap<LogIndex, QueueEntry<'_>
     let was_never_queued = own_entry.is_none();
     if was_never_queued || !admits(tenure.grant_rule, entries_ahead().count(), exclusive_count) {
         let tokens_ahead: Vec<&LogIndex> = entries_ahead().map(|(token, _)| token).collect();
-        return broken(
+        return violated(
             Rule::MutualExclusion,
             format!("by the log, {tenure:?} began behind the entries {tokens_ahead:?}"),
         );
@@ -116,10 +116,13 @@ fn check_log_order(tenure: &Tenure, entries: &SortedMap<LogIndex, QueueEntry<'_>
         // A barrier can only become full when a participant arrives, and a token is the index of that arrival.
         let mut arrival_indexes = entries_of_queue()
             .map(|(token, _)| *token)
-            .filter(|token| (tenure.token..=tenure.proceeded_by_index).contains(token));
+            .filter(|token| (tenure.token..=tenure.granted_by_index).contains(token));
         let was_full = arrival_indexes.any(|index| entries_at(index).count() >= required_count);
         if !was_full {
-            return broken(Rule::MutualExclusion, format!("{tenure:?} passed a barrier that was never full"));
+            return violated(
+                Rule::MutualExclusion,
+                format!("{tenure:?} passed a barrier that was never full"),
+            );
         }
     }
     Ok(())
@@ -139,7 +142,7 @@ impl MutualExclusion {
     }
 
     /// Returns the number of holders whose entries were deleted at the end of a session.
-    pub fn count_handovers(
+    pub fn count_handovers_by_session_end(
         &self,
         changes: &[Change<kv::Entry>],
         session_end_indexes: &BTreeSet<LogIndex>,
@@ -165,9 +168,9 @@ impl MutualExclusion {
         {
             let description =
                 format!("the place {key:?} is in its queue at index {token}, after its client had left");
-            return broken(Rule::MutualExclusion, description);
+            return violated(Rule::MutualExclusion, description);
         }
-        for tenure in self.tenures.iter().filter(|tenure| tenure.proceeded_by_index <= last_read_index) {
+        for tenure in self.tenures.iter().filter(|tenure| tenure.granted_by_index <= last_read_index) {
             check_log_order(tenure, &entries)?;
             if let Err(overlap_violation) = self.check_real_time(tenure)
                 && !try_excuse(Duration::from_nanos(tenure.began_ns))
@@ -197,7 +200,7 @@ impl MutualExclusion {
         if never_relied_on_entry || admits(tenure.grant_rule, overlapping.len(), exclusive_count) {
             return Ok(());
         }
-        broken(
+        violated(
             Rule::MutualExclusion,
             format!("{tenure:?} began while others still relied on their places: {overlapping:?}"),
         )
@@ -241,14 +244,14 @@ mod tests {
                 queue_prefix: "rivven/q/".into(),
                 grant_rule,
                 token: index(token),
-                proceeded_by_index: index(since),
+                granted_by_index: index(since),
                 began_ns: from,
                 ended_ns: from + 10,
             });
         }
         let mode = if first == GrantRule::Shared { "shared" } else { "alone" };
         let changes = [change(4, mode, None), change(6, "shared", None), change(4, mode, Some(8))];
-        assert_eq!(checker.count_handovers(&changes, &[index(8)].into()), 1);
+        assert_eq!(checker.count_handovers_by_session_end(&changes, &[index(8)].into()), 1);
         checker.check(&changes, index(9), &mut |_| !are_clocks_even).is_ok()
     }
 

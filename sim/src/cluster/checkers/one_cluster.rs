@@ -11,8 +11,8 @@ use rivven_cluster::formation::{FormationState, VoterSet};
 use rivven_cluster::node::{Reply, WriteBatch};
 use rivven_cluster::partition::replicas::io::Answer;
 
-use super::{Rule, Verdict, broken};
-use crate::cluster::observe::questions::answers;
+use super::{Rule, Verdict, violated};
+use crate::cluster::observe::questions::partition_responses_in;
 
 /// Remembers which nodes have bootstrapped which cluster.
 #[derive(Default)]
@@ -58,7 +58,7 @@ impl OneCluster {
     }
 
     /// Allows both clusters to acknowledge writes until a time.
-    pub fn excuse_until(&mut self, until: Duration) {
+    pub fn allow_writes_to_both_until(&mut self, until: Duration) {
         self.excused_until = until;
     }
 
@@ -82,7 +82,7 @@ impl OneCluster {
         {
             let description =
                 format!("node {foreign_writer} has founded a second cluster, and both acknowledge writes");
-            return broken(Rule::OneCluster, description);
+            return violated(Rule::OneCluster, description);
         }
         Ok(())
     }
@@ -92,8 +92,11 @@ fn acknowledges_write(reply: &Reply) -> bool {
     // These replies confirm a command, a new session and a metadata command.
     let acknowledges_entry =
         matches!(reply, Reply::Done { .. } | Reply::Opened { .. } | Reply::Ordered { .. });
-    let acknowledges_records =
-        || answers(reply).iter().any(|(_tag, answer)| matches!(answer, Some(Answer::Produced { .. })));
+    let acknowledges_records = || {
+        partition_responses_in(reply)
+            .iter()
+            .any(|(_tag, answer)| matches!(answer, Some(Answer::Produced { .. })))
+    };
     acknowledges_entry || acknowledges_records()
 }
 

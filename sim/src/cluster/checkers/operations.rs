@@ -15,7 +15,7 @@ impl Checkers {
         let Some(members) = process.membership() else { return };
         let Some(indexes) = process.indexes() else { return };
         // The checkers follow only the first cluster.
-        if self.one_cluster.is_foreign(node) {
+        if self.split_brain.is_foreign(node) {
             return;
         }
         let reports_ready = process.health().ready.is_ok();
@@ -23,7 +23,7 @@ impl Checkers {
             return;
         }
         let catch_up_verdict = self.readiness.check_caught_up(node_id, indexes.applied, self.now);
-        let is_excused = self.readiness.trusts_deposed_leader(node_id, self.now);
+        let is_excused = self.readiness.may_have_stale_commit_index(node_id, self.now);
         self.record_unless_excused(is_excused, Exemption::DeposedLeader, catch_up_verdict);
         let predecessors = self.procedures.predecessors(node_id);
         self.record_check(
@@ -42,7 +42,7 @@ impl Checkers {
 
     /// Records that an operator stops a node.
     pub fn on_operator_stop(&mut self, node: u64) {
-        self.service.on_operator_stop(Some(node), self.replayed_log.metadata(), self.now);
+        self.availability.set_stopped_node(Some(node), self.replayed_log.metadata(), self.now);
     }
 
     /// Records that an operator wipes the disk of a node. With `were_all_nodes_ready`, the operator has just seen all nodes ready, so

@@ -17,25 +17,25 @@ use rivven_cluster::partition::metadata::FEATURE_LEVEL_FIRST;
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::{Context, StateMachine};
 
-use super::{Rule, StateMachineSafety, Verdict, broken};
+use super::{Rule, StateMachineSafety, Verdict, violated};
 use crate::cluster::app::formats::is_modelled_transaction;
 use crate::cluster::app::history::{History, Operation, Outcome};
 use crate::cluster::app::{Application, Call, Executed, Ticket};
 
 /// The start of a client's call, ordered by time.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
-struct LatestCall {
+struct CallStart {
     /// Simulated time at which the call began.
     called_ns: u64,
     ticket: Ticket,
 }
 
-impl LatestCall {
+impl CallStart {
     /// Precedes every real call.
-    const NONE: LatestCall = LatestCall { called_ns: 0, ticket: Ticket { client: 0, operation: 0 } };
+    const NONE: CallStart = CallStart { called_ns: 0, ticket: Ticket { client: 0, operation: 0 } };
 
-    fn of(operation: &Operation) -> LatestCall {
-        LatestCall { called_ns: operation.called_ns, ticket: operation.ticket }
+    fn of(operation: &Operation) -> CallStart {
+        CallStart { called_ns: operation.called_ns, ticket: operation.ticket }
     }
 }
 
@@ -62,7 +62,7 @@ pub(super) fn check<A: Application>(
         }
     }
     // Of the operations that were replayed so far, the call that began last.
-    let mut latest_call = LatestCall::NONE;
+    let mut latest_call = CallStart::NONE;
     for Executed { index, command: ticketed_command, version: entry_version, .. } in
         replay_order(app, applied_commands)
     {
@@ -89,7 +89,7 @@ pub(super) fn check<A: Application>(
             continue;
         }
         let report_unexplained_entry = || {
-            broken(
+            violated(
                 Rule::Oracle,
                 format!("index {index} holds what no client sent, or what stands elsewhere, too"),
             )
@@ -105,7 +105,7 @@ pub(super) fn check<A: Application>(
         if !is_answer_to_lost_execution(operation, index, applied_commands) {
             check_answer(index, operation, &expected_answer, latest_call)?;
         }
-        latest_call = latest_call.max(LatestCall::of(operation));
+        latest_call = latest_call.max(CallStart::of(operation));
     }
     check_queries(&state_machine, &unchecked_queries, &mut latest_call)
 }
@@ -117,24 +117,24 @@ fn replay_order<'a>(
     applied_commands: &'a StateMachineSafety,
 ) -> impl Iterator<Item = &'a Executed> {
     let (log_continues_at, ahead_of_log) = match &applied_commands.adopted_database {
-        Some(database) => (database.log_continues_at, &database.ahead_of_log[..]),
+        Some(database) => (database.log_continues_at, &database.commands_ahead_of_log[..]),
         // Without an adopted database, the whole log counts as `after_recovery`.
         None => (LogIndex::default(), &[][..]),
     };
-    let before_recovery = applied_commands.in_log_order().filter(move |executed| {
+    let before_recovery = applied_commands.commands_in_log_order().filter(move |executed| {
         let is_lost =
             || is_missing_in_database(applied_commands, executed.index) && writes_database(app, executed);
         executed.index < log_continues_at && !is_lost()
     });
     let only_in_database = ahead_of_log.iter().filter(move |executed| writes_database(app, executed));
     let after_recovery =
-        applied_commands.in_log_order().filter(move |executed| executed.index >= log_continues_at);
+        applied_commands.commands_in_log_order().filter(move |executed| executed.index >= log_continues_at);
     before_recovery.chain(only_in_database).chain(after_recovery)
 }
 
 /// Checks whether the cluster has continued with a database that lacks the command at this index.
 fn is_missing_in_database(applied_commands: &StateMachineSafety, index: LogIndex) -> bool {
-    applied_commands.adopted_database.as_ref().is_some_and(|database| database.lacks(index))
+    applied_commands.adopted_database.as_ref().is_some_and(|database| database.lacks_command_at(index))
 }
 
 /// Checks whether a query is for the database, and not for the key-value store beside it.
@@ -192,7 +192,7 @@ fn answered_queries(history: &History) -> SortedMap<LogIndex, Vec<&Operation>> {
 fn check_queries<M: StateMachine>(
     state_machine: &M,
     queries_by_index: &SortedMap<LogIndex, Vec<&Operation>>,
-    latest_call: &mut LatestCall,
+    latest_call: &mut CallStart,
 ) -> Verdict {
     for (index, queries) in queries_by_index {
         let latest_earlier_call = *latest_call;
@@ -203,7 +203,7 @@ fn check_queries<M: StateMachine>(
                 &state_machine.query(operation.call.bytes()),
                 latest_earlier_call,
             )?;
-            *latest_call = (*latest_call).max(LatestCall::of(operation));
+            *latest_call = (*latest_call).max(CallStart::of(operation));
         }
     }
     Ok(())
@@ -214,7 +214,7 @@ fn check_answer(
     index: LogIndex,
     operation: &Operation,
     expected_answer: &Bytes,
-    latest_call: LatestCall,
+    latest_call: CallStart,
 ) -> Verdict {
     let Outcome::Done { answer: received_answer, .. } = &operation.outcome else { return Ok(()) };
     let ticket = operation.ticket;
@@ -222,14 +222,14 @@ fn check_answer(
         let description = format!(
             "{ticket:?} at index {index} was answered {received_answer:?}, the log says {expected_answer:?}"
         );
-        return broken(Rule::Oracle, description);
+        return violated(Rule::Oracle, description);
     }
     if operation.returned_ns.is_some_and(|returned_ns| returned_ns < latest_call.called_ns) {
         let description = format!(
             "{ticket:?} at index {index} was answered before {:?} was called, which stands before it",
             latest_call.ticket
         );
-        return broken(Rule::Oracle, description);
+        return violated(Rule::Oracle, description);
     }
     Ok(())
 }
@@ -267,8 +267,8 @@ mod tests {
         for (index, client, command, (called, returned), answer) in executed {
             let index = LogIndex::new(index);
             applied_commands.executes(1, index, ticket(client).wrap(&command), "").unwrap();
-            history.call(ticket(client), Call::Command(command), called);
-            history.end(ticket(client), returned, Outcome::Done { index, answer });
+            history.record_call(ticket(client), Call::Command(command), called);
+            history.record_outcome(ticket(client), returned, Outcome::Done { index, answer });
         }
         super::check(&DefaultApp::new(&Shape::light(1)), &history, &applied_commands)
     }
@@ -293,12 +293,12 @@ mod tests {
             let mut map = KeyValue::default();
             let stored = map.apply(LogIndex::new(5), &put());
             commands.executes(1, LogIndex::new(5), ticket(1).wrap(&put()), "").unwrap();
-            history.call(ticket(1), Call::Command(put()), 1);
-            history.end(ticket(1), 10, Outcome::Done { index: LogIndex::new(5), answer: stored });
-            history.call(ticket(2), Call::Query(Bytes::from("k")), called);
+            history.record_call(ticket(1), Call::Command(put()), 1);
+            history.record_outcome(ticket(1), 10, Outcome::Done { index: LogIndex::new(5), answer: stored });
+            history.record_call(ticket(2), Call::Query(Bytes::from("k")), called);
             let state = if index < 5 { KeyValue::default() } else { map };
             let answer = state.query(b"k");
-            history.end(ticket(2), 20, Outcome::Done { index: LogIndex::new(index), answer });
+            history.record_outcome(ticket(2), 20, Outcome::Done { index: LogIndex::new(index), answer });
             super::check(&DefaultApp::new(&Shape::light(1)), &history, &commands)
         };
         assert_eq!(read_at(5, 11), Ok(()));
@@ -311,7 +311,7 @@ mod tests {
         let mut commands = StateMachineSafety::default();
         let mut history = History::default();
         let app = DefaultApp::new(&Shape::light(1));
-        history.call(ticket(1), Call::Command(put()), 1);
+        history.record_call(ticket(1), Call::Command(put()), 1);
         commands.executes(1, LogIndex::new(2), ticket(1).wrap(&put()), "").unwrap();
         assert_eq!(super::check(&app, &history, &commands), Ok(()));
         commands.executes(1, LogIndex::new(3), ticket(1).wrap(&get()), "").unwrap();

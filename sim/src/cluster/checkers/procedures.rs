@@ -9,7 +9,7 @@ use rivven_cluster::primitives::to_u64;
 use rivven_cluster::raft::Membership;
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 
 /// Longest time for which a ready node may have been silent towards its leader when it is wiped.
 const LAST_CONTACT_AGE_MAX: Duration = Duration::from_secs(1);
@@ -55,7 +55,7 @@ impl Procedures {
         if self.futile_transfer_terms.len() < FUTILE_TRANSFERS_LIMIT {
             return Ok(());
         }
-        broken(
+        violated(
             Rule::Procedures,
             format!(
                 "the nodes to be removed hand over to each other in the terms {:?}",
@@ -70,7 +70,7 @@ impl Procedures {
         let is_voter = |node: &NodeId| members.voters().contains(node);
         for (node, predecessors) in &self.predecessors {
             if is_voter(node) && predecessors.iter().any(is_voter) {
-                return broken(
+                return violated(
                     Rule::Procedures,
                     format!("node {node} votes next to one of its predecessors {predecessors:?}"),
                 );
@@ -83,7 +83,7 @@ impl Procedures {
         for (node, wiped_at) in demoted_nodes {
             let time_since_wipe = now.saturating_sub(wiped_at);
             if time_since_wipe + LAST_CONTACT_AGE_MAX < required_silence {
-                return broken(
+                return violated(
                     Rule::Procedures,
                     format!("node {node} has lost its vote after {time_since_wipe:?} of silence"),
                 );

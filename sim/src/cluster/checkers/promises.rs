@@ -11,7 +11,7 @@ use rivven_cluster::id::Term;
 use rivven_cluster::raft::{Body, Message};
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 
 /// Tolerance for the resolution of the clocks.
 const CLOCK_TOLERANCE: Duration = Duration::from_millis(5);
@@ -90,7 +90,7 @@ impl Promises {
                 message.term,
                 now - promised_at
             );
-            return broken(Rule::ReadLeases, description);
+            return violated(Rule::ReadLeases, description);
         }
         Ok(())
     }

@@ -7,7 +7,7 @@ use rivven_cluster::id::{LogIndex, RequestId};
 use rivven_cluster::node::{CallId, Input, Message, Output, Reply, Request};
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 
 /// Remembers the commit index of the cluster at the start of each read.
 #[derive(Default)]
@@ -64,7 +64,7 @@ fn check_not_stale(node: u64, action: &str, served_index: LogIndex, commit_at_st
     if served_index >= commit_at_start {
         return Ok(());
     }
-    broken(
+    violated(
         Rule::ReadIndexes,
         format!(
             "node {node} {action} {served_index}, but {commit_at_start} was committed before the read began"

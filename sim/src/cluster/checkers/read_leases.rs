@@ -11,7 +11,7 @@ use rivven_cluster::id::{NodeId, Term};
 use rivven_cluster::raft::{Body, Membership, Message};
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 
 /// Remembers what each node has promised to its leader.
 #[derive(Default)]
@@ -71,7 +71,7 @@ impl ReadLeases {
             return Ok(());
         };
         let violation =
-            |reason: &str| broken(Rule::ReadLeases, format!("node {leader} keeps its read lease {reason}"));
+            |reason: &str| violated(Rule::ReadLeases, format!("node {leader} keeps its read lease {reason}"));
         if self.transferred_terms.contains(&term) {
             return violation("after a leadership transfer");
         }
@@ -103,7 +103,7 @@ impl ReadLeases {
         if membership.is_quorum(&bound_nodes) {
             return Ok(());
         }
-        broken(
+        violated(
             Rule::ReadLeases,
             format!(
                 "node {leader} holds a read lease in term {term}, to which only {bound_nodes:?} are bound"
@@ -120,7 +120,7 @@ pub fn check_election(node: u64, term: Term, leases: &[(u64, Term)]) -> Verdict 
             let description = format!(
                 "node {node} leads term {term} while node {holder} still answers reads alone, by its lease of term {lease_term}"
             );
-            return broken(Rule::ReadLeases, description);
+            return violated(Rule::ReadLeases, description);
         }
     }
     Ok(())

@@ -11,7 +11,7 @@ use rivven_cluster::partition::metadata::{Metadata, Partition};
 use rivven_cluster::raft::Membership;
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 
 /// Longest time for which a node counts as caught up after it has probed its leader for the commit index. The library allows six
 /// probe intervals of about a second, which last longer on a slow clock.
@@ -26,7 +26,7 @@ pub struct Readiness {
     /// Commit index of the cluster when the process of each node started.
     commit_at_start: SortedMap<u64, LogIndex>,
     /// Time at which each node last took a commit index from a deposed leader.
-    deposed_leader_contact_at: SortedMap<u64, Duration>,
+    stale_commit_index_at: SortedMap<u64, Duration>,
 }
 
 /// An advance of the cluster's commit index.
@@ -37,7 +37,7 @@ struct Commit {
 
 impl Commit {
     /// Checks whether the commit is so old that every ready node must have applied it.
-    fn is_overdue(&self, now: Duration) -> bool {
+    fn must_be_applied(&self, now: Duration) -> bool {
         self.committed_at + CATCH_UP_VALIDITY <= now
     }
 }
@@ -47,7 +47,7 @@ impl Readiness {
     pub fn on_commit(&mut self, index: LogIndex, now: Duration) {
         self.commits.push_back(Commit { index, committed_at: now });
         while let Some(second_oldest) = self.commits.get(1)
-            && second_oldest.is_overdue(now)
+            && second_oldest.must_be_applied(now)
         {
             self.commits.pop_front();
         }
@@ -60,13 +60,13 @@ impl Readiness {
     }
 
     /// Records that `node` takes the commit index of a deposed leader, which may be itself. It cannot know of the new leader.
-    pub fn record_deposed_leader(&mut self, node: u64, now: Duration) {
-        self.deposed_leader_contact_at.insert(node, now);
+    pub fn record_stale_commit_index(&mut self, node: u64, now: Duration) {
+        self.stale_commit_index_at.insert(node, now);
     }
 
     /// Returns whether a deposed leader may have told a node that it has caught up.
-    pub fn trusts_deposed_leader(&self, node: NodeId, now: Duration) -> bool {
-        self.deposed_leader_contact_at
+    pub fn may_have_stale_commit_index(&self, node: NodeId, now: Duration) -> bool {
+        self.stale_commit_index_at
             .get(&node.value())
             .is_some_and(|taken_at| now < *taken_at + CATCH_UP_VALIDITY)
     }
@@ -75,7 +75,7 @@ impl Readiness {
     pub fn check_caught_up(&self, node: NodeId, applied_index: LogIndex, now: Duration) -> Verdict {
         let commit_at_start = self.commit_at_start.get(&node.value()).copied().unwrap_or_default();
         let required_index = match self.commits.front() {
-            Some(oldest) if oldest.is_overdue(now) => commit_at_start.max(oldest.index),
+            Some(oldest) if oldest.must_be_applied(now) => commit_at_start.max(oldest.index),
             Some(_) | None => commit_at_start,
         };
         if applied_index >= required_index {
@@ -109,7 +109,7 @@ impl Readiness {
         // A replica that a reassignment adds does not affect the readiness.
         let needs_catch_up =
             |partition: &Partition| is_node_out_of_sync(partition) && !is_node_being_added(partition);
-        if let Some(description) = describe_matching_partition(metadata, node, needs_catch_up) {
+        if let Some(description) = describe_first_partition_where(metadata, node, needs_catch_up) {
             return violation(format!("it is not in sync for {description}"));
         }
         // Only the staying member with the highest ID is unready until the replicas of removed members are recreated.
@@ -122,7 +122,7 @@ impl Readiness {
         // A replica on a removed member counts only if its partition has a leader, and `node` is not in the ISR.
         for removed_member in members.removed() {
             if let Some(description) =
-                describe_matching_partition(metadata, *removed_member, is_node_out_of_sync)
+                describe_first_partition_where(metadata, *removed_member, is_node_out_of_sync)
             {
                 return violation(format!("a removed member still has a replica of {description}"));
             }
@@ -132,11 +132,11 @@ impl Readiness {
 }
 
 fn readiness_violation(node: NodeId, reason: &str) -> Verdict {
-    broken(Rule::Readiness, format!("node {node} is ready, although {reason}"))
+    violated(Rule::Readiness, format!("node {node} is ready, although {reason}"))
 }
 
 /// Describes the first partition that has a replica on `replica_node` and satisfies `predicate`.
-fn describe_matching_partition(
+fn describe_first_partition_where(
     metadata: &Metadata,
     replica_node: NodeId,
     predicate: impl Fn(&Partition) -> bool,

@@ -9,19 +9,19 @@ use crate::cluster::scenario::shape::Shape;
 
 /// The time that a cluster has to recover, in milliseconds.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Recovery {
+pub(crate) struct RecoveryPeriod {
     /// End of the last disturbance.
-    pub(crate) since_ms: u64,
+    pub(crate) disturbed_until_ms: u64,
     bound_ms: u64,
 }
 
-impl Recovery {
-    pub(super) fn of(shape: &Shape) -> Recovery {
-        Recovery { since_ms: shape.faults_until, bound_ms: shape.recovery_bound_ms() }
+impl RecoveryPeriod {
+    pub(super) fn of(shape: &Shape) -> RecoveryPeriod {
+        RecoveryPeriod { disturbed_until_ms: shape.faults_until, bound_ms: shape.recovery_bound_ms() }
     }
 
     /// Returns the time from which the cluster must serve, or by which it must have settled.
-    pub(crate) fn deadline(self) -> u64 {
-        self.since_ms + self.bound_ms
+    pub(crate) fn deadline_ms(self) -> u64 {
+        self.disturbed_until_ms + self.bound_ms
     }
 }

@@ -8,7 +8,7 @@ use rivven_cluster::knobs::Knob;
 use rivven_cluster::node::WriteBatch;
 use rivven_cluster::primitives::{saturating_u32, to_u64};
 
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 
 /// Maximum number of outputs of one step. It allows for several hundred inputs that each cause a message to every peer.
 const OUTPUTS_MAX: u64 = 100_000;
@@ -55,7 +55,7 @@ pub(super) fn check_outputs(node: u64, output_count: u64) -> Verdict {
     if output_count <= OUTPUTS_MAX {
         return Ok(());
     }
-    broken(Rule::Resources, format!("node {node} gave {output_count} outputs at once"))
+    violated(Rule::Resources, format!("node {node} gave {output_count} outputs at once"))
 }
 
 /// Checks the work of one step of `node`.
@@ -64,7 +64,7 @@ pub(super) fn check_effort(node: u64, effort_units: u64) -> Verdict {
         return Ok(());
     }
     let duration = effort::UNIT * saturating_u32(effort_units);
-    broken(
+    violated(
         Rule::Resources,
         format!("one step of node {node} is work for {duration:?}, and stops its heartbeats"),
     )
@@ -81,7 +81,7 @@ pub(super) fn check_journal(node: u64, excess_bytes: u64, sent_bytes: u64) -> Ve
     if excess_bytes <= limit_bytes {
         return Ok(());
     }
-    broken(
+    violated(
         Rule::Resources,
         format!(
             "the journal of node {node} is {excess_bytes} bytes too long, but readers may retain only {limit_bytes}"
@@ -112,7 +112,7 @@ pub(super) fn check_directory(node: u64, usage: LogUsage) -> Verdict {
     if directory_bytes <= limit_bytes {
         return Ok(());
     }
-    broken(
+    violated(
         Rule::Resources,
         format!("the data directory of node {node} may have {limit_bytes} bytes: {usage:?}"),
     )
@@ -124,7 +124,7 @@ pub(super) fn check_batch(node: u64, batch: &WriteBatch) -> Verdict {
     if bytes <= BATCH_BYTES_MAX {
         return Ok(());
     }
-    broken(Rule::Resources, format!("node {node} writes {bytes} bytes of entries at once"))
+    violated(Rule::Resources, format!("node {node} writes {bytes} bytes of entries at once"))
 }
 
 #[cfg(test)]

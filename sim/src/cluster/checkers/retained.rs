@@ -68,7 +68,7 @@ impl RetentionHistory {
     }
 
     /// Records the topic versions that `node` knows at the end of a step, after its drops were checked.
-    pub(super) fn on_drained(&mut self, node: u64, metadata: &Metadata) {
+    pub(super) fn on_outputs_drained(&mut self, node: u64, metadata: &Metadata) {
         let has_new_write = self.nodes_with_new_write.remove(&node);
         if has_new_write {
             let known_versions = self.known_versions.range(all_topic_keys(node));
@@ -156,7 +156,7 @@ mod tests {
             if writes {
                 retained.on_write(1);
             }
-            retained.on_drained(1, &Metadata::default());
+            retained.on_outputs_drained(1, &Metadata::default());
             retained.known_versions.insert((1, TOPIC), version);
         };
         settle(&mut retained, true, 1);

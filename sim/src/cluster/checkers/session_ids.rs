@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use rivven_cluster::id::LogIndex;
 
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 
 /// Remembers the session IDs that clients received.
 #[derive(Default)]
@@ -25,7 +25,7 @@ impl SessionIds {
         let description = format!(
             "node {node} opens session {session}, which was told before, or is not above {highest_before_recovery}"
         );
-        broken(Rule::SessionIds, description)
+        violated(Rule::SessionIds, description)
     }
 
     /// Records that the cluster continues with one node.

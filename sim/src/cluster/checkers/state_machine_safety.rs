@@ -14,7 +14,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::transactions::{is_malformed_answer, is_refused_for_feature_level};
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 use crate::cluster::app::history::Operation;
 use crate::cluster::app::{Application, Call, Executed, Ticket};
 use crate::kit::report::truncated_debug;
@@ -30,7 +30,7 @@ pub struct StateMachineSafety {
     indexes_by_command_hash: SortedMap<u128, LogIndex>,
     /// Index of the snapshot that each node has installed in its current step. In the same step, the node may still report
     /// commands that it has applied before the snapshot.
-    installed_snapshots: SortedMap<u64, LogIndex>,
+    installed_snapshot_indexes: SortedMap<u64, LogIndex>,
     /// Indexes whose commands were lost in a forced recovery.
     lost_range: Option<IndexRange>,
     /// `None` unless the cluster has continued with a database that does not match the survivor's log.
@@ -51,22 +51,22 @@ struct IndexRange {
 /// database from another node, it may be ahead of the survivor's log, or behind it.
 pub(super) struct AdoptedDatabase {
     /// Index up to which the database and the survivor's log have the same commands.
-    common_prefix_end: LogIndex,
+    last_common_index: LogIndex,
     /// Index at which the log continues after the recovery.
     pub(super) log_continues_at: LogIndex,
     /// The commands that the database contains and the survivor's log lacks.
-    pub(super) ahead_of_log: Vec<Executed>,
+    pub(super) commands_ahead_of_log: Vec<Executed>,
 }
 
 impl AdoptedDatabase {
     /// Returns whether the command of the log at this index has not reached the database.
-    pub(super) fn lacks(&self, index: LogIndex) -> bool {
-        self.common_prefix_end < index && index < self.log_continues_at
+    pub(super) fn lacks_command_at(&self, index: LogIndex) -> bool {
+        self.last_common_index < index && index < self.log_continues_at
     }
 }
 
 /// Describes commands and their answers, for a violation. If a method returns `None`, the bytes are shown.
-pub trait Describe {
+pub trait DescribeCommand {
     /// Describes a command.
     fn command_text(&self, _command: &[u8]) -> Option<String> {
         None
@@ -78,7 +78,7 @@ pub trait Describe {
     }
 }
 
-impl<A: Application> Describe for A {
+impl<A: Application> DescribeCommand for A {
     fn command_text(&self, command: &[u8]) -> Option<String> {
         self.describe_command(command)
     }
@@ -97,7 +97,7 @@ impl StateMachineSafety {
     /// Records that the state machine of `node` starts anew: after a snapshot, or at the beginning of the log.
     pub fn on_start(&mut self, node: u64, snapshot_index: Option<LogIndex>) {
         let applied_index = snapshot_index.unwrap_or_default();
-        self.installed_snapshots.remove(&node);
+        self.installed_snapshot_indexes.remove(&node);
         self.applied_ranges.insert(node, IndexRange { after: applied_index, last: applied_index });
     }
 
@@ -105,15 +105,15 @@ impl StateMachineSafety {
     /// up to `last_lost_index`, are lost.
     pub fn on_recovery(&mut self, last_kept_index: LogIndex, last_lost_index: LogIndex) {
         if let Some(database) = &mut self.adopted_database
-            && database.common_prefix_end > last_kept_index
+            && database.last_common_index > last_kept_index
         {
             // The adopted database keeps some of the commands that the log loses.
-            database.ahead_of_log = self
+            database.commands_ahead_of_log = self
                 .commands_by_index
-                .range(last_kept_index.next()..=database.common_prefix_end)
+                .range(last_kept_index.next()..=database.last_common_index)
                 .map(|(_, applied)| applied.clone())
                 .collect();
-            database.common_prefix_end = last_kept_index;
+            database.last_common_index = last_kept_index;
         }
         let lost_commands = self.commands_by_index.split_off(&last_kept_index.next());
         for lost in lost_commands.into_values() {
@@ -127,9 +127,9 @@ impl StateMachineSafety {
     /// [`Self::on_recovery`] follows.
     pub(super) fn adopt_database(&mut self, last_database_index: LogIndex, log_continues_at: LogIndex) {
         self.adopted_database = Some(AdoptedDatabase {
-            common_prefix_end: last_database_index,
+            last_common_index: last_database_index,
             log_continues_at,
-            ahead_of_log: Vec::new(),
+            commands_ahead_of_log: Vec::new(),
         });
     }
 
@@ -147,28 +147,28 @@ impl StateMachineSafety {
     /// Records a batch that `node` writes. A snapshot in it replaces the state machine.
     pub fn on_write(&mut self, node: u64, batch: &WriteBatch) {
         if let Some(snapshot) = &batch.snapshot {
-            self.installed_snapshots.insert(node, snapshot.at.index);
+            self.installed_snapshot_indexes.insert(node, snapshot.at.index);
         }
     }
 
     /// Records that all commands of a step of `node` have been checked.
-    pub fn on_drained(&mut self, node: u64) {
+    pub fn on_outputs_drained(&mut self, node: u64) {
         self.continue_after_installed_snapshot(node);
     }
 
     /// Expects the next command of `node` after the snapshot that it has installed in this step, if any.
     fn continue_after_installed_snapshot(&mut self, node: u64) {
-        if let Some(snapshot_index) = self.installed_snapshots.remove(&node) {
+        if let Some(snapshot_index) = self.installed_snapshot_indexes.remove(&node) {
             self.on_start(node, Some(snapshot_index));
         }
     }
 
     /// Checks a command that `node` has applied, and its answer. `app` describes them if something is wrong.
-    pub fn on_apply(&mut self, app: &impl Describe, node: u64, applied: &Executed) -> Verdict {
+    pub fn on_apply(&mut self, app: &impl DescribeCommand, node: u64, applied: &Executed) -> Verdict {
         let Executed { index, command, .. } = applied;
         let index = *index;
-        let violation = |description: String| broken(Rule::StateMachineSafety, description);
-        if let Some(snapshot_index) = self.installed_snapshots.get(&node)
+        let violation = |description: String| violated(Rule::StateMachineSafety, description);
+        if let Some(snapshot_index) = self.installed_snapshot_indexes.get(&node)
             && *snapshot_index < index
         {
             self.continue_after_installed_snapshot(node);
@@ -223,7 +223,7 @@ impl StateMachineSafety {
     }
 
     /// Returns the applied commands in the order of the log.
-    pub fn in_log_order(&self) -> impl Iterator<Item = &Executed> {
+    pub fn commands_in_log_order(&self) -> impl Iterator<Item = &Executed> {
         self.commands_by_index.values()
     }
 
@@ -265,7 +265,7 @@ fn are_equivalent_rejections(one: &Executed, other: &Executed) -> bool {
 
 /// Describes how the `newly_applied` command of `node` differs from what the first node has applied at the same index.
 fn describe_difference(
-    app: &impl Describe,
+    app: &impl DescribeCommand,
     node: u64,
     first_applied: &Executed,
     newly_applied: &Executed,

@@ -17,7 +17,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::state_machine::StateMachine;
 use rivven_cluster::time::Instant;
 
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 
 /// Default budget for applying entries. Each entry costs 1, and so does each partition that a metadata command examines.
 const APPLIED_ENTRIES_MAX: usize = 2048;
@@ -151,10 +151,11 @@ impl Steps {
             process.indexes().map(|indexes| LogState { indexes, first_in_memory: process.first_entry() });
         let next_step = Step { previous_log: current_log, ..Step::default() };
         let step = core::mem::replace(self.current_steps.entry(node).or_default(), next_step);
-        let violation =
-            |description: String| broken(Rule::Resources, format!("in one step, node {node} {description}"));
+        let violation = |description: String| {
+            violated(Rule::Resources, format!("in one step, node {node} {description}"))
+        };
         if let Some(budget) = self.answer_bytes_max
-            && step.answer_bytes.sum_without_largest() > self.effective_budget(budget)
+            && step.answer_bytes.sum_without_largest() > self.usage_max(budget)
         {
             return violation(format!("returns {} bytes of query results", step.answer_bytes.sum));
         }
@@ -184,7 +185,7 @@ impl Steps {
             }
             _ => 0,
         };
-        let apply_budget = self.effective_budget(Knob::AppliedPerStep.or(APPLIED_ENTRIES_MAX));
+        let apply_budget = self.usage_max(Knob::AppliedPerStep.or(APPLIED_ENTRIES_MAX));
         if to_usize(applied_count) + examined_count > apply_budget {
             return violation(format!(
                 "applies {applied_count} entries, and examines {examined_count} partitions"
@@ -206,7 +207,7 @@ impl Steps {
     }
 
     /// Returns the most that a step may use of a budget. An executor task has the same budget again, and 1 more is tolerated.
-    fn effective_budget(&self, budget: usize) -> usize {
+    fn usage_max(&self, budget: usize) -> usize {
         if self.has_executor { 2 * budget + 1 } else { budget }
     }
 }

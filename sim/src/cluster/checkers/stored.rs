@@ -16,18 +16,18 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::wire::codec;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128};
 
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 
 /// Remembers every state that each disk had or was about to have.
 #[derive(Default)]
 pub struct Stored {
-    disks: SortedMap<u64, Disk>,
+    disks_by_node: SortedMap<u64, DiskHistory>,
 }
 
 #[derive(Default)]
-struct Disk {
+struct DiskHistory {
     /// Newest state, including the write in progress.
-    newest: DiskSummary,
+    newest_state: DiskSummary,
     /// Maps the hash of each state to the hash of the state before it.
     previous_hashes: SortedMap<u128, u128>,
     /// Hash of the last state that the disk has reported as durable.
@@ -35,7 +35,7 @@ struct Disk {
     /// Whether the disk was replaced by an older copy since its last start.
     is_reverted: bool,
     /// Number of faults that have silently corrupted the disk since its last start.
-    damage_count: usize,
+    corruption_count: usize,
 }
 
 /// Summary of a disk's state. Its hash is cheap to update, however long the log is.
@@ -61,10 +61,10 @@ struct LogStart {
 impl Stored {
     /// Records the state that a batch of `node` leads to.
     pub fn on_write(&mut self, node: u64, batch: &WriteBatch) {
-        let disk = self.disks.entry(node).or_default();
-        let previous_hash = disk.newest.hash();
-        disk.newest.apply(batch);
-        let new_hash = disk.newest.hash();
+        let disk = self.disks_by_node.entry(node).or_default();
+        let previous_hash = disk.newest_state.hash();
+        disk.newest_state.apply(batch);
+        let new_hash = disk.newest_state.hash();
         if new_hash != previous_hash {
             disk.previous_hashes.entry(new_hash).or_insert(previous_hash);
         }
@@ -72,38 +72,38 @@ impl Stored {
 
     /// Records that the last batch of `node` is durable.
     pub fn on_written(&mut self, node: u64) {
-        let disk = self.disks.entry(node).or_default();
-        disk.durable_hash = disk.newest.hash();
+        let disk = self.disks_by_node.entry(node).or_default();
+        disk.durable_hash = disk.newest_state.hash();
     }
 
     /// Records that the disk of `node` was emptied on purpose. An older copy of it may still come back.
     pub fn on_disk_wiped(&mut self, node: u64) {
-        let disk = self.disks.entry(node).or_default();
-        disk.newest = DiskSummary::default();
-        disk.durable_hash = disk.newest.hash();
+        let disk = self.disks_by_node.entry(node).or_default();
+        disk.newest_state = DiskSummary::default();
+        disk.durable_hash = disk.newest_state.hash();
     }
 
     /// Records that the disk of `node` was replaced by an older copy.
     pub fn on_disk_reverted(&mut self, node: u64) {
-        self.disks.entry(node).or_default().is_reverted = true;
+        self.disks_by_node.entry(node).or_default().is_reverted = true;
     }
 
     /// Records that a fault has silently corrupted the disk of `node`.
     pub fn on_bit_rot(&mut self, node: u64) {
-        self.disks.entry(node).or_default().damage_count += 1;
+        self.disks_by_node.entry(node).or_default().corruption_count += 1;
     }
 
     /// Checks the state `durable` that `node` has recovered from its disk.
     ///
     /// `is_intact` means that `durable` has everything that the disk had reported as durable.
     pub fn on_start(&mut self, node: u64, durable: &Durable, is_intact: bool) -> Verdict {
-        let disk = self.disks.entry(node).or_default();
-        disk.newest = DiskSummary::of(durable);
-        let recovered_hash = disk.newest.hash();
+        let disk = self.disks_by_node.entry(node).or_default();
+        disk.newest_state = DiskSummary::of(durable);
+        let recovered_hash = disk.newest_state.hash();
         let was_ever_written = disk.previous_hashes.contains_key(&recovered_hash)
             || recovered_hash == DiskSummary::default().hash();
         // Each corruption may cost one batch. The loss of one batch is tolerated even if no corruption was recorded.
-        let lost_batches_max = core::mem::take(&mut disk.damage_count).max(1);
+        let lost_batches_max = core::mem::take(&mut disk.corruption_count).max(1);
         let previous_hash_of = |state_hash: &u128| disk.previous_hashes.get(state_hash).copied();
         // These are the last durable state, and one earlier state for each batch that may be lost.
         let mut recent_hashes =
@@ -121,7 +121,7 @@ impl Stored {
             durable.hard_state,
             if was_ever_written { "is more than one batch old" } else { "was never there" }
         );
-        broken(Rule::Stored, description)
+        violated(Rule::Stored, description)
     }
 }
 

@@ -9,7 +9,7 @@ use rivven_cluster::id::PartitionId;
 use rivven_cluster::node::Holdings;
 use rivven_cluster::partition::metadata::{Metadata, Why};
 
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 
 /// Remembers the partitions that still need a leader.
 #[derive(Default)]
@@ -33,7 +33,7 @@ impl Survivor {
     }
 
     /// Checks the metadata of `node` at the end of a step. No partition of the survivor may have needed an unclean election.
-    pub fn on_drained(&mut self, node: u64, metadata: &Metadata) -> Verdict {
+    pub fn on_outputs_drained(&mut self, node: u64, metadata: &Metadata) -> Verdict {
         if let Some(recovery) = self.unchecked_recovery.take_if(|recovery| recovery.survivor == node) {
             let is_missing = |id: &PartitionId| {
                 let Some(topic) = metadata.topic(id.topic) else { return false };
@@ -62,7 +62,7 @@ impl Survivor {
         if let Some(id) = uncleanly_elected {
             let description =
                 format!("the node that is left holds {id}, and led it only when it was told to");
-            return broken(Rule::Survivor, description);
+            return violated(Rule::Survivor, description);
         }
         Ok(())
     }
@@ -91,8 +91,8 @@ mod tests {
         let survivor = |metadata: &Metadata, missing| {
             let mut checker = Survivor::default();
             checker.on_recovery(1, &Holdings { missing, ..Holdings::default() });
-            assert_eq!(checker.on_drained(2, metadata), Ok(()), "another node");
-            assert_eq!(checker.on_drained(1, metadata), Ok(()));
+            assert_eq!(checker.on_outputs_drained(2, metadata), Ok(()), "another node");
+            assert_eq!(checker.on_outputs_drained(1, metadata), Ok(()));
             checker
         };
         assert_eq!(survivor(&metadata, vec![]).leaderless_partition(), None);
@@ -103,7 +103,7 @@ mod tests {
         }
         let mut held = survivor(&metadata, vec![]);
         let mut missing = survivor(&metadata, vec![("t".to_owned(), 0)]);
-        assert_eq!(held.on_drained(4, &Metadata::default()), Ok(()), "a new node");
+        assert_eq!(held.on_outputs_drained(4, &Metadata::default()), Ok(()), "a new node");
         assert_eq!((held.leaderless_partition(), missing.leaderless_partition()), (Some(partition), None));
         let record = metadata.node(id(1)).unwrap().clone();
         let applied = LogIndex::new(100);
@@ -114,7 +114,7 @@ mod tests {
         let epoch = metadata.partition(partition).unwrap().epoch;
         let election = Election::Unclean(id(1));
         run(&mut metadata, Command::ElectLeader { partition, epoch, election });
-        assert!(held.on_drained(1, &metadata).is_err());
-        assert_eq!(missing.on_drained(1, &metadata), Ok(()));
+        assert!(held.on_outputs_drained(1, &metadata).is_err());
+        assert_eq!(missing.on_outputs_drained(1, &metadata), Ok(()));
     }
 }

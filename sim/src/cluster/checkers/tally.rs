@@ -49,12 +49,12 @@ impl Tally {
     }
 
     /// Returns how often a rule was checked.
-    pub fn judged(&self, rule: Rule) -> Count {
+    pub fn checks_of(&self, rule: Rule) -> Count {
         self.judged.get(&rule).copied().unwrap_or_default()
     }
 
     /// Returns how often an exemption has applied.
-    pub fn exempted(&self, exemption: Exemption) -> Count {
+    pub fn uses_of(&self, exemption: Exemption) -> Count {
         self.exempted.get(&exemption).copied().unwrap_or_default()
     }
 
@@ -63,7 +63,7 @@ impl Tally {
         let mut idle_rules = Vec::new();
         for &rule in Rule::ALL {
             let required_runs = run_count * min_runs_per_thousand(rule, world) / 1000;
-            if self.judged(rule).runs < required_runs {
+            if self.checks_of(rule).runs < required_runs {
                 idle_rules.push((rule, required_runs));
             }
         }

@@ -8,7 +8,7 @@ use rivven_cluster::knobs::Knob;
 use rivven_cluster::kv::{Changes, Entry, Range};
 use rivven_cluster::sorted_map::SortedMap;
 
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 
 /// One response to a client that watches keys.
 #[derive(Clone, Debug)]
@@ -36,13 +36,15 @@ struct RejectedWatch {
     /// The log index after which the watch wanted to continue.
     position: LogIndex,
     /// Last index of the longest log at the time of the rejection.
-    last_index: LogIndex,
+    last_index_at_rejection: LogIndex,
 }
 
 impl RejectedWatch {
     /// Returns whether the watch would have delivered this change before it was rejected.
     fn has_missed(&self, change: &Change<Entry>) -> bool {
-        self.position < change.at && change.at <= self.last_index && self.range.contains(&change.key)
+        self.position < change.at
+            && change.at <= self.last_index_at_rejection
+            && self.range.contains(&change.key)
     }
 }
 
@@ -54,7 +56,7 @@ impl Watches {
 
     /// Records that a watch could not continue after `position`, while the log ended at `last_index`.
     pub fn record_rejection(&mut self, range: Range, position: LogIndex, last_index: LogIndex) {
-        self.rejected_watches.push(RejectedWatch { range, position, last_index });
+        self.rejected_watches.push(RejectedWatch { range, position, last_index_at_rejection: last_index });
     }
 
     /// Checks that a watch was rejected only if its own keys had changed.
@@ -63,24 +65,24 @@ impl Watches {
     pub fn check_rejections(&self, logged_changes: &[Change<Entry>], logged_until: LogIndex) -> Verdict {
         // The store remembers the last compacted change for a limited number of key prefixes. If this run has lowered that
         // limit, a change to another key can cause a rejection.
-        if is_lowered(Knob::ChangeGroups) {
+        if is_limit_lowered(Knob::ChangeGroups) {
             return Ok(());
         }
         for watch in &self.rejected_watches {
-            let is_checkable = watch.last_index <= logged_until;
+            let is_checkable = watch.last_index_at_rejection <= logged_until;
             if is_checkable && !logged_changes.iter().any(|change| watch.has_missed(change)) {
                 let RejectedWatch { range, position, .. } = watch;
                 let description = format!(
                     "a watch of {range:?} was rejected, although nothing in it has changed after {position}"
                 );
-                return broken(Rule::Watches, description);
+                return violated(Rule::Watches, description);
             }
         }
         Ok(())
     }
 
     /// Returns the number of changes that clients received.
-    pub fn delivered_count(&self) -> usize {
+    pub fn delivered_change_count(&self) -> usize {
         self.responses.iter().map(|response| response.changes.changes.len()).sum()
     }
 
@@ -98,7 +100,7 @@ impl Watches {
                     "watch {watch_id} goes on after {start_position:?}, up to {}, and was at {previous_position:?}",
                     received.until
                 );
-                return broken(Rule::Watches, description);
+                return violated(Rule::Watches, description);
             }
             check_delivered_changes(response, logged_changes, logged_until)?;
         }
@@ -129,13 +131,13 @@ fn check_delivered_changes(
     let description = format!(
         "watch {watch_id} of {range:?} got {received:?} after {start_position}, the log has {expected:?}"
     );
-    broken(Rule::Watches, description)
+    violated(Rule::Watches, description)
 }
 
 /// Compares a change with the one in the log. Its fields `before` and `after` are the key's old and new entry.
 fn matches_logged_change(delivered: &Change<Entry>, expected: &Change<Entry>) -> bool {
     // A response that reaches its size limit omits the old entries. No run reaches the default limit.
-    let omits_old_entry = is_lowered(Knob::ScanBytes) && delivered.before.is_none();
+    let omits_old_entry = is_limit_lowered(Knob::ScanBytes) && delivered.before.is_none();
     delivered.at == expected.at
         && delivered.key == expected.key
         && delivered.after == expected.after
@@ -143,7 +145,7 @@ fn matches_logged_change(delivered: &Change<Entry>, expected: &Change<Entry>) ->
 }
 
 /// Returns whether this run has lowered a limit of the library.
-fn is_lowered(knob: Knob) -> bool {
+fn is_limit_lowered(knob: Knob) -> bool {
     // A knob overrides a limit. `Knob::or` returns the given default, unless the run has set a lower value.
     knob.or(usize::MAX) < usize::MAX
 }

@@ -40,7 +40,7 @@ pub fn add_database(
     let has_unreadable_state = faults.iter().any(|window| window.fault.kind() == FaultKind::UnreadableState);
     let must_stay_in_memory = has_unreadable_state || shape.has_default_methods || !shape.has_ledger();
     // Recoveries and restores are rare, and much harder with a database, so those runs get one twice as often.
-    let chance_in_thirds = if faults.iter().any(is_data_loss) { 2 } else { 1 };
+    let chance_in_thirds = if faults.iter().any(is_recovery_or_restore) { 2 } else { 1 };
     if !rng.chance(chance_in_thirds, 3) || must_stay_in_memory || shape.is_large() {
         return;
     }
@@ -71,12 +71,12 @@ pub fn add_database(
         .any(|kind| kind.is_operation() && kind != FaultKind::SlowMachine);
     let is_general_run = matches!(run_kind, Kind::Short | Kind::Lasting | Kind::Long | Kind::Redb);
     let can_replace_databases =
-        world == WorldKind::Pure && is_general_run && !has_operation && shape.initial_members() >= 3;
+        world == WorldKind::Pure && is_general_run && !has_operation && shape.initial_member_count() >= 3;
     if !can_replace_databases || rng.chance(1, 3) {
         return;
     }
     let mut plan = Plan::new(rng, shape, faults).numbered_from(FIRST_FAULT_ID);
-    plan.remove_node_losses();
+    plan.remove_node_loss_faults();
     for _ in 0..2 {
         let node = plan.random_node();
         let duration_ms_max = 4000;
@@ -120,7 +120,7 @@ pub fn add_space_limits_and_fetches(
         Plan::new(rng, shape, faults).numbered_from(FIRST_FETCH_FAULT_ID).stall_fetch();
     }
     // The survivor of a forced recovery, or the source of a backup, is in the middle of a fetch when its fault begins.
-    if let Some(window) = faults.iter().find(|window| is_data_loss(window))
+    if let Some(window) = faults.iter().find(|window| is_recovery_or_restore(window))
         && let Fault::Recovery { node } | Fault::Restore { node } = window.fault
     {
         let start_ms = window.begins;
@@ -129,7 +129,7 @@ pub fn add_space_limits_and_fetches(
 }
 
 /// Returns whether a fault is a forced recovery or a restore from a backup, which may lose acknowledged writes.
-fn is_data_loss(window: &Window) -> bool {
+fn is_recovery_or_restore(window: &Window) -> bool {
     matches!(window.fault.kind(), FaultKind::Recovery | FaultKind::Restore)
 }
 
@@ -176,7 +176,7 @@ impl Plan<'_> {
         let followers_isolated_at_ms = start_ms + 1500;
         let reconnect_at_ms = start_ms + 4000;
         let leader_lost_at_ms = start_ms + 5500;
-        self.remove_node_losses();
+        self.remove_node_loss_faults();
         self.make_lagging_nodes_fetch(start_ms);
         self.shape.extend_fault_phase(2500);
         self.shape.snapshot_part_bytes = 16 * 1024;

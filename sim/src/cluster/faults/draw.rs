@@ -16,8 +16,8 @@ pub fn draw_plan(
     shape: &Shape,
     excluded_kinds: &BTreeSet<FaultKind>,
 ) -> Vec<Window> {
-    let plan = Plan::new(world, shape.nodes, shape.initial_members(), shape.faults_until);
-    let mut windows = plan.fill_with_bursts(rng, |kind| kind.fits(world, shape));
+    let plan = Plan::new(world, shape.nodes, shape.initial_member_count(), shape.faults_until);
+    let mut windows = plan.fill_with_bursts(rng, |kind| kind.can_be_injected_in(world, shape));
     // The plan is filtered at the end, so that leaving out a kind does not change the other faults.
     windows.retain(|window| !excluded_kinds.contains(&window.fault.kind()));
     windows
@@ -29,8 +29,8 @@ pub(crate) fn draw_plan_from_tape(mut rng: Stream, shape: &Shape) -> Vec<Window>
     const MARGIN_MS: u64 = 200;
     const FAULT_DURATION_MS_MAX: u64 = 600;
 
-    let mut plan = Plan::new(WorldKind::Pure, shape.nodes, shape.initial_members(), shape.faults_until);
-    let kinds = plan.burst_kinds(|kind| kind.fits(WorldKind::Pure, shape));
+    let mut plan = Plan::new(WorldKind::Pure, shape.nodes, shape.initial_member_count(), shape.faults_until);
+    let kinds = plan.burst_kinds(|kind| kind.can_be_injected_in(WorldKind::Pure, shape));
     let mut start_ms = MARGIN_MS;
     while rng.tape_left() > 0 && start_ms < shape.faults_until {
         // One byte of the tape is the delay after the start of the previous fault.
@@ -46,7 +46,7 @@ pub(crate) fn draw_plan_from_tape(mut rng: Stream, shape: &Shape) -> Vec<Window>
 /// Operators remove or demote `removed_count` initial members. Only the remaining ones count towards the quorum, because
 /// other nodes may not have joined yet.
 pub fn tolerated_loss_count(shape: &Shape, removed_count: usize) -> usize {
-    minority_size(shape.initial_members(), removed_count)
+    minority_size(shape.initial_member_count(), removed_count)
 }
 
 /// Returns the nodes that never come back under their IDs.
@@ -64,7 +64,7 @@ pub fn lost_nodes<'a>(windows: impl IntoIterator<Item = &'a Window>) -> BTreeSet
 
 impl FaultKind {
     /// Returns whether this world can inject the fault, with the store that the shape uses.
-    pub fn fits(self, world: WorldKind, shape: &Shape) -> bool {
+    pub fn can_be_injected_in(self, world: WorldKind, shape: &Shape) -> bool {
         // `Store::Batches` is an in-memory model, which only the pure world has. All other stores write disk blocks.
         let has_blocks = world == WorldKind::Turmoil || shape.store != Store::Batches;
         let has_segments = shape.store == Store::Segments;
@@ -82,7 +82,7 @@ impl FaultKind {
 mod tests {
     use super::*;
     use crate::cluster::scenario::Scenario;
-    use crate::kit::faults::bursts::{damaged_nodes, lost_voter_count_max};
+    use crate::kit::faults::bursts::{damaged_nodes, removed_voter_count_max};
 
     #[test]
     fn fault_plan_is_deterministic_and_preserves_a_quorum() {
@@ -90,7 +90,7 @@ mod tests {
             let scenario = Scenario::draw(seed, WorldKind::Pure);
             assert_eq!(scenario, Scenario::draw(seed, WorldKind::Pure));
             let damaged_count_max =
-                tolerated_loss_count(&scenario.shape, lost_voter_count_max(&scenario.faults));
+                tolerated_loss_count(&scenario.shape, removed_voter_count_max(&scenario.faults));
             assert!(damaged_nodes(&scenario.faults).len() <= damaged_count_max);
             for window in &scenario.faults {
                 assert!(window.begins < window.ends && window.ends <= scenario.shape.quorum_until);

@@ -60,7 +60,7 @@ pub fn add_state_machine_faults(
     }
     let forbids_slowdown = plan.has_fault(FaultKind::SplitBrain) || plan.has_fault(FaultKind::Clone);
     if plan.shape.offloads && !forbids_slowdown && plan.rng.chance(1, 2) {
-        plan.add_slow_machines();
+        plan.add_slow_state_machines();
     }
 }
 
@@ -84,7 +84,7 @@ impl Plan<'_> {
     }
 
     /// Slows the state machines of all nodes down, or those of some.
-    fn add_slow_machines(&mut self) {
+    fn add_slow_state_machines(&mut self) {
         let (start_ms, end_ms) = self.random_period(5000);
         let affects_all_nodes = self.rng.chance(1, 2);
         let command_ms = *pick(self.rng, &[2, 30, 200, 700]);
@@ -118,10 +118,10 @@ impl Plan<'_> {
 
     /// Starts one initial member with another binary or another initial state while the cluster forms.
     fn add_wrong_initial_member(&mut self) {
-        if self.shape.initial_members() > 1 {
+        if self.shape.initial_member_count() > 1 {
             // No other fault disturbs the bootstrap, or the second after it.
             self.remove_faults_in(0, FORMED_BY_MS + 1000);
-            let node = self.rng.between(1, self.shape.initial_members() + 1);
+            let node = self.rng.between(1, self.shape.initial_member_count() + 1);
             let has_other_program = self.rng.chance(1, 2);
             self.add(0, FORMED_BY_MS, Fault::WrongFounder { node, has_other_program });
         }

@@ -14,5 +14,5 @@ pub use self::draw::{draw_plan, lost_nodes, tolerated_loss_count};
 pub use self::machine::add_state_machine_faults;
 pub use self::operations::add_operation;
 pub use self::procedures::{add_combined_operations, add_maintenance};
-pub use self::trials::finish_plan;
-pub use crate::kit::faults::bursts::{damaged_nodes, lost_voter_count_max};
+pub use self::trials::add_final_faults;
+pub use crate::kit::faults::bursts::{damaged_nodes, removed_voter_count_max};

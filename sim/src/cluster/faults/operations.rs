@@ -83,10 +83,10 @@ pub fn add_operation(
         FaultKind::Recovery => plan.add_recovery(),
         FaultKind::Restore => plan.add_restore(),
         FaultKind::FounderEmptied => {
-            plan.lose_initial_members_disk(Fault::FounderEmptied { node: INITIAL_MEMBER }, world)
+            plan.add_initial_member_disk_loss(Fault::FounderEmptied { node: INITIAL_MEMBER }, world)
         }
         FaultKind::FounderDamaged => {
-            plan.lose_initial_members_disk(Fault::FounderDamaged { node: INITIAL_MEMBER }, world)
+            plan.add_initial_member_disk_loss(Fault::FounderDamaged { node: INITIAL_MEMBER }, world)
         }
         FaultKind::SplitBrain => plan.add_split_brain(),
         FaultKind::TwoNames => plan.add_mismatched_peer_names(),
@@ -131,7 +131,7 @@ impl<'a> Plan<'a> {
 
     /// Ensures a minimum number of initial members. Adds nodes, or turns joining nodes (`newcomers`) into initial members.
     pub(super) fn ensure_initial_members(&mut self, count_min: u64) {
-        let missing_count = count_min.saturating_sub(self.shape.initial_members());
+        let missing_count = count_min.saturating_sub(self.shape.initial_member_count());
         self.shape.nodes = (self.shape.nodes + missing_count).min(NODES_MAX);
         self.shape.newcomers = self.shape.newcomers.min(self.shape.nodes - count_min);
     }
@@ -151,7 +151,7 @@ impl<'a> Plan<'a> {
     /// Removes the faults that damage, remove or demote a node, for an operation that needs all nodes.
     ///
     /// Also removes the *lasting* faults, which begin after the fault phase has ended at `faults_until`.
-    pub(super) fn remove_node_losses(&mut self) {
+    pub(super) fn remove_node_loss_faults(&mut self) {
         let faults_end_ms = self.shape.faults_until;
         self.faults.retain(|window| {
             let kind = window.fault.kind();
@@ -163,7 +163,7 @@ impl<'a> Plan<'a> {
 
     /// Draws the start of an operation, at least [`OPERATION_MS`] before the faults end. If they end too soon for that, the
     /// start is within a second of `earliest_ms`.
-    fn random_start(&mut self, earliest_ms: u64, latest_ms: u64) -> u64 {
+    fn random_start_ms(&mut self, earliest_ms: u64, latest_ms: u64) -> u64 {
         let latest_fitting_ms = latest_ms.min(self.shape.faults_until.saturating_sub(OPERATION_MS));
         self.rng.between(earliest_ms, latest_fitting_ms.max(earliest_ms + 1000))
     }
@@ -196,8 +196,8 @@ impl<'a> Plan<'a> {
 
     fn add_recovery(&mut self) {
         self.ensure_initial_members(3);
-        self.remove_node_losses();
-        let start_ms = self.random_start(ALL_JOINED_BY_MS, 22_000);
+        self.remove_node_loss_faults();
+        let start_ms = self.random_start_ms(ALL_JOINED_BY_MS, 22_000);
         let end_ms = start_ms + self.rng.between(500, 3000);
         self.remove_faults_in(start_ms - 500, end_ms + 2000);
         let node = self.random_node();
@@ -208,8 +208,8 @@ impl<'a> Plan<'a> {
     /// Backs a node up at the start of the fault. At its end, all nodes are lost and the backup is restored.
     fn add_restore(&mut self) {
         self.ensure_initial_members(3);
-        self.remove_node_losses();
-        let start_ms = self.random_start(ALL_JOINED_BY_MS, 20_000);
+        self.remove_node_loss_faults();
+        let start_ms = self.random_start_ms(ALL_JOINED_BY_MS, 20_000);
         let end_ms = start_ms + self.rng.between(2000, self.shape.faults_until / 4);
         let node = self.random_node();
         // The node restarts a few times before it is backed up.
@@ -225,14 +225,14 @@ impl<'a> Plan<'a> {
     }
 
     /// Adds `fault`, which wipes or damages the disk of the only initial member (the *founder*).
-    fn lose_initial_members_disk(&mut self, fault: Fault, world: WorldKind) {
+    fn add_initial_member_disk_loss(&mut self, fault: Fault, world: WorldKind) {
         self.use_single_initial_member();
-        self.remove_node_losses();
-        let start_ms = self.random_start(ALL_JOINED_BY_MS + 2000, 25_000);
+        self.remove_node_loss_faults();
+        let start_ms = self.random_start_ms(ALL_JOINED_BY_MS + 2000, 25_000);
         // The random start time doubles as a draw: two thirds of the runs in the pure world have a founding record.
         let has_founding_record = world == WorldKind::Pure && !start_ms.is_multiple_of(3);
         if has_founding_record {
-            self.lose_disk_with_founding_record(fault);
+            self.add_disk_loss_with_founding_record(fault);
             return;
         }
         let end_ms = start_ms + BOOTSTRAP_MS;
@@ -248,7 +248,7 @@ impl<'a> Plan<'a> {
 
     /// Gives the initial member a founding record, and adds `fault` at any time. In two of three cases, the other nodes
     /// cannot answer it for a while.
-    fn lose_disk_with_founding_record(&mut self, fault: Fault) {
+    fn add_disk_loss_with_founding_record(&mut self, fault: Fault) {
         self.shape.has_founding_record = true;
         let start_ms = self.rng.between(1, self.shape.faults_until * 3 / 5);
         let end_ms = self.shape.faults_until - 1;
@@ -280,8 +280,8 @@ impl<'a> Plan<'a> {
 
     fn add_split_brain(&mut self) {
         self.use_single_initial_member();
-        self.remove_node_losses();
-        let start_ms = self.random_start(ALL_JOINED_BY_MS, 18_000);
+        self.remove_node_loss_faults();
+        let start_ms = self.random_start_ms(ALL_JOINED_BY_MS, 18_000);
         self.remove_faults_from(start_ms - PROMOTION_MS);
         self.extend_faults_beyond(start_ms + 15_000);
         self.shape.cancel_upgrade();
@@ -301,10 +301,10 @@ impl<'a> Plan<'a> {
         } else {
             self.ensure_initial_members(2);
         }
-        self.remove_node_losses();
+        self.remove_node_loss_faults();
         // With gossip, the members would find each other in another way.
         self.shape.gossip_period = DISABLED;
-        let start_ms = self.random_start(ALL_JOINED_BY_MS, 25_000);
+        let start_ms = self.random_start_ms(ALL_JOINED_BY_MS, 25_000);
         let end_ms = start_ms + self.rng.between(300, 2000);
         self.remove_faults_in(start_ms - 500, end_ms + 1000);
         self.add(start_ms, end_ms, Fault::Relocation);
@@ -312,28 +312,28 @@ impl<'a> Plan<'a> {
 
     fn add_joint_removal(&mut self) {
         self.ensure_initial_members(5);
-        self.remove_node_losses();
+        self.remove_node_loss_faults();
         self.disable_voter_replacement();
         // No operator transfers the leadership, so a removed leader must choose its successor itself.
         self.faults.retain(|window| window.fault.kind() != FaultKind::HandOver);
-        let initial_member_count = self.shape.initial_members();
+        let initial_member_count = self.shape.initial_member_count();
         let removed_count = self.rng.between(2, initial_member_count - 1);
         // The removed nodes have consecutive IDs, which wrap around after the last initial member.
         let first_index = self.rng.below(initial_member_count);
         let nodes = (first_index..first_index + removed_count)
             .map(|index| index % initial_member_count + 1)
             .collect();
-        let start_ms = self.random_start(ALL_JOINED_BY_MS, 25_000);
+        let start_ms = self.random_start_ms(ALL_JOINED_BY_MS, 25_000);
         self.extend_faults_beyond(start_ms + 6000);
         self.add(start_ms, start_ms + 5000, Fault::JointRemoval { nodes });
     }
 
     fn add_cloned_host(&mut self) {
         self.ensure_initial_members(3);
-        self.remove_node_losses();
-        let start_ms = self.random_start(ALL_JOINED_BY_MS, 25_000);
+        self.remove_node_loss_faults();
+        let start_ms = self.random_start_ms(ALL_JOINED_BY_MS, 25_000);
         let end_ms = start_ms + self.rng.between(3000, 8000);
-        let node = self.rng.between(1, self.shape.initial_members() + 1);
+        let node = self.rng.between(1, self.shape.initial_member_count() + 1);
         self.remove_faults_in(start_ms - 500, end_ms + 1000);
         self.extend_faults_beyond(end_ms + 1000);
         self.shape.gossip_period = FAST_GOSSIP_PERIOD_MS;
@@ -370,7 +370,7 @@ impl<'a> Plan<'a> {
     fn add_reassignments(&mut self) {
         self.ensure_initial_members(4);
         self.ensure_partitions();
-        let start_ms = self.random_start(6000, 20_000);
+        let start_ms = self.random_start_ms(6000, 20_000);
         let end_ms = start_ms + self.rng.between(5000, 12_000);
         self.add(start_ms, end_ms, Fault::Reassignments);
     }

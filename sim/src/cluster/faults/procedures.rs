@@ -35,7 +35,7 @@ use crate::kit::runtime::choice::below;
 /// Time that one procedure may take, in milliseconds.
 const PROCEDURE_MS_MAX: u64 = 90_000;
 /// Time within which the wrong results of a member must be reported, in milliseconds.
-const DIVERGENCE_MS: u64 = 4500;
+const DIVERGENCE_REPORT_MS_MAX: u64 = 4500;
 /// Time for which a member must be silent before a joining node replaces it, in milliseconds.
 const SHORT_SILENCE_MS: u64 = 2000;
 /// The same time in the other half of the runs, where it is much longer than a join.
@@ -116,7 +116,7 @@ impl Plan<'_> {
         // Three members must remain after a scale-down.
         let member_count_min = if kind == FaultKind::ScaleDown { 4 } else { 3 };
         self.ensure_initial_members(member_count_min);
-        self.remove_node_losses();
+        self.remove_node_loss_faults();
         self.disable_voter_replacement();
         self.shape.downgrade_at = DISABLED;
         self.shape.renews_certificates = false;
@@ -229,9 +229,9 @@ impl Plan<'_> {
         shape.upgrade_at = DISABLED;
         shape.retained_entries = 100;
         shape.retained_bytes = LIBRARY_DEFAULT;
-        let start_ms = shape.faults_until - DIVERGENCE_MS;
+        let start_ms = shape.faults_until - DIVERGENCE_REPORT_MS_MAX;
         // A node has no results to compare until it has joined, so the fault is extended by the wait for that.
-        let is_joining_node = node > shape.initial_members();
+        let is_joining_node = node > shape.initial_member_count();
         if is_joining_node {
             shape.extend_fault_phase(ALL_JOINED_BY_MS.saturating_sub(start_ms));
         }

@@ -11,7 +11,7 @@ use rivven_cluster::rng::{Seed, Stream};
 
 use super::operations::{FAST_GOSSIP_PERIOD_MS, Plan};
 use super::targeted::add_targeted_faults;
-use super::{damaged_nodes, lost_voter_count_max, tolerated_loss_count};
+use super::{damaged_nodes, removed_voter_count_max, tolerated_loss_count};
 use crate::cluster::scenario::WorldKind;
 use crate::cluster::scenario::conditions::{Program, Traffic, Trial, WorkloadPause};
 use crate::cluster::scenario::kind::Kind;
@@ -35,7 +35,7 @@ const FORMED_BY_MS: u64 = 4000;
 const IDLE_MS: u64 = 17_000;
 
 /// Adds the last faults of a plan: the targeted ones, and those of a liveness mode or an idle period.
-pub fn finish_plan(
+pub fn add_final_faults(
     run_kind: Kind,
     root_seed: Seed,
     world: WorldKind,
@@ -69,8 +69,8 @@ fn plan_lasting_run(rng: &mut Stream, world: WorldKind, shape: &mut Shape, fault
     let mut plan = Plan::new(rng, shape, faults).numbered_from(FIRST_FAULT_ID);
     plan.ensure_initial_members(3);
     plan.enter_liveness_mode(Trial::Lasting);
-    if plan.spare_node_count() == 0 {
-        plan.remove_node_losses();
+    if plan.tolerated_failure_count() == 0 {
+        plan.remove_node_loss_faults();
     }
     let damaged_node_ids = damaged_nodes(plan.faults.iter());
     let mut healthy_nodes: Vec<u64> =
@@ -100,7 +100,7 @@ fn plan_lasting_run(rng: &mut Stream, world: WorldKind, shape: &mut Shape, fault
         plan.add_gray_failure(node, start_ms);
         return;
     }
-    let faulty_count_max = to_u64(plan.spare_node_count());
+    let faulty_count_max = to_u64(plan.tolerated_failure_count());
     let faulty_count = plan.rng.between(1, faulty_count_max + 1);
     for _ in 0..faulty_count {
         let node = healthy_nodes.remove(below(plan.rng, healthy_nodes.len()));
@@ -159,8 +159,8 @@ fn add_idle_period(rng: &mut Stream, shape: &mut Shape, faults: &mut Vec<Window>
 
 impl Plan<'_> {
     /// Returns the number of further nodes that can fail without the loss of the quorum.
-    fn spare_node_count(&self) -> usize {
-        let tolerated_count = tolerated_loss_count(self.shape, lost_voter_count_max(self.faults.iter()));
+    fn tolerated_failure_count(&self) -> usize {
+        let tolerated_count = tolerated_loss_count(self.shape, removed_voter_count_max(self.faults.iter()));
         tolerated_count.saturating_sub(damaged_nodes(self.faults.iter()).len())
     }
 
@@ -211,7 +211,7 @@ impl Plan<'_> {
                 Fault::DiskFills { node }
             }
             // 11..14
-            _ => self.prepare_slow_machine(node, start_ms),
+            _ => self.prepare_slow_state_machine(node, start_ms),
         };
         self.add(start_ms, self.shape.quorum_until, fault);
         self.maybe_transfer_leadership_to(node, start_ms);
@@ -228,7 +228,7 @@ impl Plan<'_> {
 
     /// Returns the fault that slows a state machine down. In two of three cases, its node restarts and has to replay
     /// its whole log.
-    fn prepare_slow_machine(&mut self, node: u64, start_ms: u64) -> Fault {
+    fn prepare_slow_state_machine(&mut self, node: u64, start_ms: u64) -> Fault {
         // The fault affects only a state machine that runs off the node's task.
         self.shape.offloads = true;
         if self.rng.chance(2, 3) {

@@ -16,7 +16,7 @@ use rivven_cluster::node::{Input, Job, Node, Output};
 use rivven_cluster::raft::SoftState;
 use rivven_cluster::time::Instant;
 
-use super::ReplayTrace;
+use super::ReplayTracer;
 use crate::kit::runtime::panics::catch_panic;
 use crate::kit::trace::Trace;
 
@@ -41,7 +41,7 @@ pub struct BranchOutcome {
     /// The input that was omitted.
     pub omitted_input: Input,
     /// Time of the omitted input, since the start of the recording.
-    pub at: Duration,
+    pub omitted_at: Duration,
     /// The first different output, if there is one.
     pub divergence: Option<Divergence>,
     /// Number of reads that returned no records, because a branch has no partition logs.
@@ -58,7 +58,7 @@ pub struct BranchOutcome {
 #[derive(Debug)]
 pub struct Divergence {
     /// Time since the start of the recording.
-    pub at: Duration,
+    pub diverged_at: Duration,
     /// Output in the branch, or `None` if the node had no further output.
     pub replayed_output: Option<Output>,
     /// Output in the recording, or `None` if the node had no further output.
@@ -87,7 +87,7 @@ pub fn branch(
     trace: &mut Trace,
 ) -> Result<BranchOutcome, BranchError> {
     let omitted = find_input(flight, options.omitted_input_number)?;
-    let mut tracer = ReplayTrace::new(flight, trace);
+    let mut tracer = ReplayTracer::new(flight, trace);
     let (recording_start, recording_end) = flight.times();
     let mut player = catch_panic(|| flight.player()).map_err(BranchError::Differs)?;
     tracer.record_state(player.node());
@@ -120,7 +120,7 @@ pub fn branch(
     let recorded_soft_state = replay_unchanged(flight, flight.steps.len()).soft_state;
     let mut outcome = BranchOutcome {
         omitted_input: omitted.input.clone(),
-        at: omitted.at.saturating_since(recording_start),
+        omitted_at: omitted.at.saturating_since(recording_start),
         divergence: None,
         empty_read_count: 0,
         violation: None,
@@ -133,7 +133,7 @@ pub fn branch(
     // The recording has only a digest of each output, so a replay must reproduce the output itself.
     let recorded_output = replay_unchanged(flight, step_index + 1).last_output;
     outcome.divergence = Some(Divergence {
-        at: diverged_at.saturating_since(recording_start),
+        diverged_at: diverged_at.saturating_since(recording_start),
         replayed_output: replayed_output.clone(),
         recorded_output,
     });
@@ -180,7 +180,7 @@ fn find_input(flight: &Flight, input_number: usize) -> Result<RecordedInput<'_>,
 fn record_matching_step(
     flight: &Flight,
     step_index: usize,
-    tracer: &mut ReplayTrace<'_>,
+    tracer: &mut ReplayTracer<'_>,
     disk: &mut BranchDisk,
     step_output: Option<&Output>,
 ) {
@@ -308,7 +308,7 @@ impl BranchDisk {
 struct BranchWorld<'a> {
     /// Its state machine is a stand-in that returns the recorded results.
     node: Node<StandIn>,
-    tracer: ReplayTrace<'a>,
+    tracer: ReplayTracer<'a>,
     disk: BranchDisk,
     /// Recorded inputs from outside the node, in order.
     external_inputs: VecDeque<ScheduledInput>,

@@ -24,7 +24,7 @@ use crate::kit::trace::{Record, Trace};
 #[derive(Debug)]
 pub enum Ending {
     /// All outputs are the same.
-    Same,
+    Identical,
     /// The node panicked with this message on the last step, as in the recording.
     PanickedAgain(String),
     /// All outputs are the same, up to a panic of the state machine. A flight does not contain the state machine.
@@ -34,7 +34,7 @@ pub enum Ending {
     /// The output of the step with this index is different.
     Differs(usize, Difference),
     /// The node panicked or violated an invariant at the step with this index. The string is the panic message.
-    Broken(usize, String),
+    NodeFailed(usize, String),
 }
 
 /// Result of a replay.
@@ -43,7 +43,7 @@ pub struct ReplayOutcome {
     /// How the replay ended.
     pub ending: Ending,
     /// Number of steps that were replayed.
-    pub steps: usize,
+    pub replayed_step_count: usize,
     /// Number of outputs that were the same.
     pub matching_output_count: usize,
     /// Number of calls to the state machine for which the recording has no result.
@@ -54,8 +54,10 @@ impl ReplayOutcome {
     /// Returns `true` if the replay has reproduced the recording.
     #[must_use]
     pub fn matches_recording(&self) -> bool {
-        let has_same_outputs =
-            matches!(self.ending, Ending::Same | Ending::PanickedAgain(_) | Ending::PanickedInStateMachine);
+        let has_same_outputs = matches!(
+            self.ending,
+            Ending::Identical | Ending::PanickedAgain(_) | Ending::PanickedInStateMachine
+        );
         has_same_outputs && self.missing_result_count == 0
     }
 }
@@ -69,16 +71,20 @@ pub fn decode_flight(bytes: &[u8]) -> Result<Flight, FlightError> {
 /// Replays a flight from its beginning to its end.
 #[must_use]
 pub fn replay(flight: &Flight, trace: &mut Trace) -> ReplayOutcome {
-    let mut tracer = ReplayTrace::new(flight, trace);
-    let mut outcome =
-        ReplayOutcome { ending: Ending::Same, steps: 0, matching_output_count: 0, missing_result_count: 0 };
+    let mut tracer = ReplayTracer::new(flight, trace);
+    let mut outcome = ReplayOutcome {
+        ending: Ending::Identical,
+        replayed_step_count: 0,
+        matching_output_count: 0,
+        missing_result_count: 0,
+    };
     let mut player = match catch_panic(|| flight.player()) {
         Ok(player) => player,
         Err(message) => {
             // The initial state of the node (its image) is unusable. That counts against the first step.
             let first_step_index = 0;
             outcome.ending =
-                Ending::Broken(first_step_index, format!("no node can be made of its image: {message}"));
+                Ending::NodeFailed(first_step_index, format!("no node can be made of its image: {message}"));
             return outcome;
         }
     };
@@ -97,17 +103,17 @@ pub fn replay(flight: &Flight, trace: &mut Trace) -> ReplayOutcome {
                 outcome.ending = Ending::Differs(step_index, difference);
                 return outcome;
             }
-            Err(message) => return outcome_of_panic(flight, outcome, message),
+            Err(message) => return outcome_of_replay_panic(flight, outcome, message),
         }
         // `Settled` marks the point at which the driver has drained all outputs.
         if *step == Step::Settled {
             if let Err(message) = catch_panic(|| player.node().assert_invariants()) {
-                outcome.ending = Ending::Broken(step_index, message);
+                outcome.ending = Ending::NodeFailed(step_index, message);
                 return outcome;
             }
             tracer.record_state(player.node());
         }
-        outcome.steps += 1;
+        outcome.replayed_step_count += 1;
         outcome.missing_result_count = missing_result_count(&player);
     }
     // `reason` says why the recording was saved.
@@ -118,15 +124,15 @@ pub fn replay(flight: &Flight, trace: &mut Trace) -> ReplayOutcome {
 }
 
 /// Completes the outcome of a replay that has panicked. The panic is expected if the recording ends with one.
-fn outcome_of_panic(flight: &Flight, mut outcome: ReplayOutcome, message: String) -> ReplayOutcome {
-    let failed_step_index = outcome.steps;
+fn outcome_of_replay_panic(flight: &Flight, mut outcome: ReplayOutcome, message: String) -> ReplayOutcome {
+    let failed_step_index = outcome.replayed_step_count;
     let later_steps = flight.steps.get(failed_step_index + 1..).unwrap_or_default();
     // `Step::Said` is a recorded result of the state machine, which belongs to the step before it.
     let is_last_step = later_steps.iter().all(|step| matches!(step, Step::Said(_)));
     outcome.ending = match &flight.reason {
         Reason::Panicked(_) if is_last_step => Ending::PanickedAgain(message),
         Reason::Panicked(_) | Reason::Asked | Reason::Alarm(_) | Reason::Halted(_) => {
-            Ending::Broken(failed_step_index, message)
+            Ending::NodeFailed(failed_step_index, message)
         }
     };
     outcome
@@ -142,7 +148,7 @@ fn outcome_of_recorded_panic(
 ) -> ReplayOutcome {
     let drain_outputs = || while player.poll().is_some() {};
     if let Err(message) = catch_panic(drain_outputs) {
-        return outcome_of_panic(flight, outcome, message);
+        return outcome_of_replay_panic(flight, outcome, message);
     }
     // A call without a recorded result is one in which the state machine panicked, so it is not a difference.
     let is_result_missing = missing_result_count(&player) > 0;
@@ -158,24 +164,24 @@ fn missing_result_count(player: &Player<StandIn>) -> u64 {
 }
 
 /// Writes the steps of a replay to its trace and its HTML timeline.
-struct ReplayTrace<'a> {
+struct ReplayTracer<'a> {
     trace: &'a mut Trace,
     node_id: NodeId,
     /// Time of the beginning of the flight, on the clock of the node.
-    start: Instant,
+    started_at: Instant,
     /// Time of the latest input or timeout.
     now: Instant,
 }
 
-impl<'a> ReplayTrace<'a> {
-    fn new(flight: &Flight, trace: &'a mut Trace) -> ReplayTrace<'a> {
-        let (start, _end) = flight.times();
-        ReplayTrace { trace, node_id: flight.node(), start, now: start }
+impl<'a> ReplayTracer<'a> {
+    fn new(flight: &Flight, trace: &'a mut Trace) -> ReplayTracer<'a> {
+        let (started_at, _end) = flight.times();
+        ReplayTracer { trace, node_id: flight.node(), started_at, now: started_at }
     }
 
     /// Returns the time since the beginning of the flight, in nanoseconds.
     fn elapsed_nanos(&self) -> u64 {
-        self.now.as_nanos().saturating_sub(self.start.as_nanos())
+        self.now.as_nanos().saturating_sub(self.started_at.as_nanos())
     }
 
     /// Records the input of a step before it is replayed.
@@ -194,7 +200,7 @@ impl<'a> ReplayTrace<'a> {
         if let Input::Message { from, message } = input {
             let output = Output::Send { to: Peer::Node(self.node_id), message: message.clone() };
             let send_record = Record::Output { node: from.value(), output: &output };
-            self.trace.draw(|timeline| timeline.add_record(at_ns, &send_record));
+            self.trace.update_timeline(|timeline| timeline.add_record(at_ns, &send_record));
         }
         self.trace.record(at_ns, &Record::Input { node: self.node_id.value(), now: now.as_nanos(), input });
     }
@@ -214,7 +220,7 @@ impl<'a> ReplayTrace<'a> {
         if let Output::Send { to: Peer::Node(to), message } = output {
             let input = Input::Message { from: self.node_id, message: message.clone() };
             let arrival_record = Record::Input { node: to.value(), now: self.now.as_nanos(), input: &input };
-            self.trace.draw(|timeline| timeline.add_record(at_ns, &arrival_record));
+            self.trace.update_timeline(|timeline| timeline.add_record(at_ns, &arrival_record));
         }
     }
 
@@ -222,6 +228,7 @@ impl<'a> ReplayTrace<'a> {
     fn record_state(&mut self, node: &Node<StandIn>) {
         let at_ns = self.elapsed_nanos();
         let node_id = self.node_id.value();
-        self.trace.draw(|timeline| timeline.add_node_view(at_ns, node_id, NodeView::from_node(node)));
+        self.trace
+            .update_timeline(|timeline| timeline.add_node_view(at_ns, node_id, NodeView::from_node(node)));
     }
 }

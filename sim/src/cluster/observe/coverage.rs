@@ -20,7 +20,7 @@ use rivven_cluster::state_machine::StateGap;
 use rivven_cluster::{formation, swim};
 use serde::{Deserialize, Serialize};
 
-use super::questions::{answers, questions};
+use super::questions::{partition_requests_in, partition_responses_in};
 use crate::cluster::scenario::WorldKind;
 use crate::kit::faults::Transition;
 
@@ -190,7 +190,7 @@ impl Mark {
     /// The pure world, which drives sans-IO nodes, reaches all marks. The turmoil world runs nodes over QUIC with real
     /// TLS, so it has no forged messages. It also does not inspect what its store keeps of a batch, which node answers a
     /// client, or the counters of a node that has stopped.
-    pub fn is_of(self, world: WorldKind) -> bool {
+    pub fn is_reachable_in(self, world: WorldKind) -> bool {
         let needs_pure_world = matches!(
             self,
             Mark::ForgeryRefused
@@ -281,7 +281,7 @@ impl Coverage {
     }
 
     /// Returns the number of times that the mark was reached.
-    pub fn of(&self, mark: Mark) -> u64 {
+    pub fn count_of(&self, mark: Mark) -> u64 {
         self.counts.get(&mark).copied().unwrap_or_default()
     }
 
@@ -380,7 +380,7 @@ impl Coverage {
 
     /// Counts the rare kinds of partition requests.
     pub(crate) fn observe_request(&mut self, request: &Request) {
-        for (_tag, _partition, question) in questions(request) {
+        for (_tag, _partition, question) in partition_requests_in(request) {
             let is_conditional_append = matches!(question, Question::After(..));
             let is_bounded_read = matches!(question, Question::Range(..));
             if is_conditional_append {
@@ -393,7 +393,7 @@ impl Coverage {
 
     fn observe_reply(&mut self, reply: &Reply) {
         // A reply may answer several partition requests. Those that failed have no answer.
-        for (_tag, answer) in answers(reply) {
+        for (_tag, answer) in partition_responses_in(reply) {
             let Some(answer) = answer else { continue };
             match answer {
                 Answer::Produced { .. } => reachable!(self, RecordsWritten),

@@ -82,7 +82,7 @@ impl FeaturePairs {
         let removal_count = report.effects.of(FaultKind::Removal) + report.effects.of(FaultKind::ScaleDown);
         let mut exercised_features = Vec::new();
         for (feature, mark) in Feature::MARKS {
-            let has_reached_mark = report.marks.of(mark) > 0;
+            let has_reached_mark = report.marks.count_of(mark) > 0;
             if has_reached_mark || (feature == Feature::MembershipChange && removal_count > 0) {
                 exercised_features.push(feature);
             }

@@ -9,7 +9,7 @@ use rivven_cluster::partition::replicas::io::Answer;
 const NO_TAG: u64 = 0;
 
 /// Returns the partition requests in a request, with their tags. One that travels alone has [`NO_TAG`].
-pub(crate) fn questions(request: &Request) -> Vec<(u64, PartitionId, Question)> {
+pub(crate) fn partition_requests_in(request: &Request) -> Vec<(u64, PartitionId, Question)> {
     if let Request::Ask { partition, ask, .. } = request {
         return vec![(NO_TAG, *partition, Question::Plain(ask.clone()))];
     }
@@ -22,7 +22,7 @@ pub(crate) fn questions(request: &Request) -> Vec<(u64, PartitionId, Question)> 
 }
 
 /// Returns the tags that a reply responds to, each with its response if that is no error.
-pub(crate) fn answers(reply: &Reply) -> Vec<(u64, Option<Answer>)> {
+pub(crate) fn partition_responses_in(reply: &Reply) -> Vec<(u64, Option<Answer>)> {
     if let Reply::Told(answer) = reply {
         return vec![(NO_TAG, answer.clone().ok())];
     }

@@ -57,7 +57,8 @@ pub fn upgrade_scenario(seed: u64) -> Option<Scenario> {
     // The child process runs only the key-value store (`Map`), and cannot lower the internal limits (knobs) of its library.
     shape.program = Program::Map;
     shape.knobs = BTreeMap::new();
-    let has_unsupported_fault = scenario.faults.iter().any(|window| is_unsupported(window.fault.kind()));
+    let has_unsupported_fault =
+        scenario.faults.iter().any(|window| is_unsupported_fault(window.fault.kind()));
     let is_supported = shape.store == Store::Segments && !shape.is_large() && !has_unsupported_fault;
     if shape.has_upgrade() && is_supported { Some(scenario) } else { None }
 }
@@ -66,7 +67,7 @@ pub fn upgrade_scenario(seed: u64) -> Option<Scenario> {
 ///
 /// These are `Decay` and the kinds declared after it, which need access to a running node or its files, or need to
 /// observe its graceful shutdown. The exception is `Strike`, a power loss or lost message at a targeted moment.
-fn is_unsupported(kind: FaultKind) -> bool {
+fn is_unsupported_fault(kind: FaultKind) -> bool {
     kind >= FaultKind::Decay && kind != FaultKind::Strike
 }
 

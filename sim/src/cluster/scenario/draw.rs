@@ -172,7 +172,7 @@ impl Shape {
         }
         for (knob, values) in KNOBS {
             let is_lowered = rng.chance(chance_in_tenths, 10);
-            let value = draw_in(rng, values);
+            let value = draw_in_inclusive_range(rng, values);
             // An upgrade may start below feature level 4, where a full session table ends sessions that are in use.
             let must_keep_default = knob == Knob::Sessions && self.has_upgrade();
             if is_lowered && !must_keep_default {
@@ -198,7 +198,7 @@ impl Shape {
         }
         for (knob, values) in PARTITION_KNOBS {
             if self.has_partitions() && rng.chance(chance_in_tenths, 10) {
-                self.set_knob(knob, draw_in(rng, values));
+                self.set_knob(knob, draw_in_inclusive_range(rng, values));
             }
         }
     }
@@ -216,7 +216,7 @@ impl Shape {
     }
 
     /// Returns when this traffic resumes, if it pauses at the time `at_ms`. Both are in milliseconds.
-    pub fn paused_until(&self, traffic: Traffic, at_ms: u64) -> Option<u64> {
+    pub fn idle_until(&self, traffic: Traffic, at_ms: u64) -> Option<u64> {
         let pause = self.rest?;
         let is_paused = pause.traffic == traffic && (pause.from..pause.until).contains(&at_ms);
         is_paused.then_some(pause.until)
@@ -254,6 +254,6 @@ impl Shape {
     }
 }
 
-fn draw_in(rng: &mut Stream, values: RangeInclusive<u64>) -> u64 {
+fn draw_in_inclusive_range(rng: &mut Stream, values: RangeInclusive<u64>) -> u64 {
     rng.between(*values.start(), values.end() + 1)
 }

@@ -124,7 +124,7 @@ const GOLDEN_RATIO_FRACTION: u64 = 0x9E37_79B9_7F4A_7C15;
 impl Kind {
     /// Returns `(kind, variant)` for a seed. The variant is below [`VARIANT_COUNT`], and all variants are equally frequent.
     #[must_use]
-    pub fn of(seed: u64, world: WorldKind) -> (Kind, u64) {
+    pub fn with_variant_for_seed(seed: u64, world: WorldKind) -> (Kind, u64) {
         if world == WorldKind::Pure && seed < LONG_SEED_COUNT {
             return (Kind::Long, FIRST_VARIANT);
         }
@@ -149,7 +149,7 @@ impl Kind {
 
     /// Returns `true` if the faults of this kind of run end after a few seconds.
     #[must_use]
-    pub fn is_short(self) -> bool {
+    pub fn has_short_fault_phase(self) -> bool {
         !matches!(self, Kind::Long | Kind::Operation | Kind::Large)
     }
 }
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn the_runs_of_a_kind_are_spread_over_its_variants() {
-        let operations = (0..1000).map(|seed| Kind::of(seed, WorldKind::Pure));
+        let operations = (0..1000).map(|seed| Kind::with_variant_for_seed(seed, WorldKind::Pure));
         let operations = operations.filter(|(kind, _)| *kind == Kind::Operation);
         let tenths: Vec<u64> = operations.map(|(_, variant)| variant * 10 / VARIANT_COUNT).collect();
         assert!(
@@ -176,7 +176,9 @@ mod tests {
         for (from, step) in [(0, 1), (1_797_952_789_522, 1), (3, 4), (7, 10), (1, 64)] {
             let mut counts: BTreeMap<Kind, u64> = BTreeMap::new();
             for number in 0..1000 {
-                *counts.entry(Kind::of(from + number * step, WorldKind::Pure).0).or_default() += 1;
+                *counts
+                    .entry(Kind::with_variant_for_seed(from + number * step, WorldKind::Pure).0)
+                    .or_default() += 1;
             }
             for (kind, count) in PURE_WEIGHTS {
                 let found = counts.get(&kind).copied().unwrap_or_default();

@@ -67,7 +67,7 @@ pub enum ScenarioError {
     },
     /// The values of the scenario contradict each other or are out of range.
     #[error("the scenario is invalid: {0}")]
-    Invalid(String),
+    Senseless(String),
 }
 
 impl Scenario {
@@ -99,7 +99,7 @@ impl Scenario {
             "{node_count:?} nodes"
         );
         // The variant selects a case within the kind of run, such as the procedure that an operator follows.
-        let (kind, variant) = Kind::of(seed, world);
+        let (kind, variant) = Kind::with_variant_for_seed(seed, world);
         let mut scenario = Scenario::draw_of_kind(seed, world, kind, variant, node_count, excluded_faults);
         if node_count.is_some_and(|node_count| node_count != scenario.shape.nodes) {
             scenario = Scenario::draw_of_kind(seed, world, Kind::Short, variant, node_count, excluded_faults);
@@ -144,7 +144,7 @@ impl Scenario {
         shape.draw_conditions(&mut stream("conditions"));
         // An ordinary run resembles production.
         if scale == Scale::Ordinary {
-            shape.use_defaults(&mut stream("defaults"));
+            shape.use_production_defaults(&mut stream("defaults"));
         } else {
             shape.lower_limits(&mut stream("limits"));
         }
@@ -172,7 +172,7 @@ impl Scenario {
             &mut shape,
             &mut fault_plan,
         );
-        faults::finish_plan(kind, seed_for_drawing, world, &mut shape, &mut fault_plan);
+        faults::add_final_faults(kind, seed_for_drawing, world, &mut shape, &mut fault_plan);
         // An *embedder* is an application that embeds a node, uses that node's client, and shuts it down under load.
         shape.has_embedder = match shape.trial {
             Some(Trial::Graceful) => true,
@@ -340,7 +340,7 @@ impl Scenario {
                 return invalid(format!("fault {} names node {node}, which is not there", window.id));
             }
             let fault_kind = window.fault.kind();
-            if !fault_kind.fits(self.world, shape) {
+            if !fault_kind.can_be_injected_in(self.world, shape) {
                 return invalid(format!("fault {}: this world or store has no {fault_kind}", window.id));
             }
             if window.ends > TIME_MAX_MS || window.id > FAULT_ID_MAX || !window.fault.has_valid_parameters() {
@@ -359,7 +359,7 @@ impl Scenario {
             } else {
                 0
             };
-            if to_u64(removed_member_count) >= shape.initial_members() {
+            if to_u64(removed_member_count) >= shape.initial_member_count() {
                 return invalid(format!("fault {} removes all founders", window.id));
             }
             let is_duplicate = !seen_ids.insert(window.id);
@@ -397,7 +397,7 @@ fn is_safe_for_read_leases(fault: &Fault) -> bool {
 }
 
 fn invalid(reason: String) -> Result<(), ScenarioError> {
-    Err(ScenarioError::Invalid(reason))
+    Err(ScenarioError::Senseless(reason))
 }
 
 #[cfg(test)]

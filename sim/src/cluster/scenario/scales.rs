@@ -110,7 +110,7 @@ impl Shape {
     }
 
     /// Uses the default settings of production, with the disks and links of a typical deployment.
-    pub(super) fn use_defaults(&mut self, rng: &mut Stream) {
+    pub(super) fn use_production_defaults(&mut self, rng: &mut Stream) {
         let limits = Limits::default();
         let flow = Flow::default();
         self.has_defaults = true;

@@ -462,7 +462,7 @@ impl Shape {
             // The fault phase is halved, and the rollback must stay within it.
             self.end_faults_at(self.faults_until / 2);
             self.downgrade_at /= 2;
-        } else if kind.is_short() {
+        } else if kind.has_short_fault_phase() {
             self.end_faults_at(self.faults_until / 5);
             // The nodes are upgraded during the faults.
             self.upgrade_at /= 2;
@@ -671,7 +671,7 @@ impl Shape {
     }
 
     /// Returns the number of initial members.
-    pub fn initial_members(&self) -> u64 {
+    pub fn initial_member_count(&self) -> u64 {
         self.nodes - self.newcomers
     }
 
@@ -688,7 +688,7 @@ impl Shape {
             let survivor_restart_ms = self.goes_on_at;
             return survivor_restart_ms + SUCCESSOR_DELAY_MS * successor_number;
         }
-        if node <= self.initial_members() {
+        if node <= self.initial_member_count() {
             return 0;
         }
         let earliest_join_ms = 2000;
@@ -699,7 +699,7 @@ impl Shape {
 
     /// Returns the peers in the configuration of a node.
     pub fn peers(&self, node: u64) -> Vec<u64> {
-        let initial_member_count = self.initial_members();
+        let initial_member_count = self.initial_member_count();
         if self.is_successor(node) {
             return vec![self.survivor];
         }
@@ -711,10 +711,10 @@ impl Shape {
     }
 
     /// Returns `true` if `node` is configured as a voter rather than as a standby learner.
-    pub fn votes(&self, node: u64) -> bool {
+    pub fn is_configured_as_voter(&self, node: u64) -> bool {
         // If voters can be replaced, each joining node with an odd ID is a standby.
         let has_standbys = self.replace_after != DISABLED;
-        node <= self.initial_members() || !has_standbys || node.is_multiple_of(2)
+        node <= self.initial_member_count() || !has_standbys || node.is_multiple_of(2)
     }
 
     /// Returns the gossip configuration of a node, if it gossips. Other nodes reach it at `address`.
@@ -811,8 +811,10 @@ impl Shape {
     }
 
     fn replica_settings(&self) -> replicas::Settings {
-        let mut settings =
-            replicas::Settings { retries_within: self.retries_within(), ..replicas::Settings::default() };
+        let mut settings = replicas::Settings {
+            retries_within: self.producer_retry_window(),
+            ..replicas::Settings::default()
+        };
         if self.trial.is_some() {
             // As with the defaults, a producer waits three times as long as a leader does for a follower.
             settings.replica.lag_max = Duration::from_millis(self.call_timeout_ms() / 3);
@@ -821,7 +823,7 @@ impl Shape {
     }
 
     /// Returns the network between the hosts, without faults.
-    pub(crate) fn network(&self, seed: Seed) -> NetworkFaults {
+    pub(crate) fn new_network_faults(&self, seed: Seed) -> NetworkFaults {
         let (min_micros, max_micros) = self.message_micros;
         let distant_delay_micros = self.distance * 1000;
         NetworkFaults::new(seed, self.nodes, min_micros..max_micros)

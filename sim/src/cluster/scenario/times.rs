@@ -42,7 +42,7 @@ impl Shape {
 
     /// Extends the fault phase until `end_ms`, unless it ends later anyway. The later phases move only if the fault
     /// phase then outlasts the quorum phase.
-    pub(crate) fn delay_recovery_until(&mut self, end_ms: u64) {
+    pub(crate) fn extend_fault_phase_until(&mut self, end_ms: u64) {
         self.faults_until = self.faults_until.max(end_ms);
         if self.faults_until > self.quorum_until {
             self.extend_quorum_phase(self.faults_until - self.quorum_until);
@@ -116,7 +116,7 @@ impl Shape {
     }
 
     /// Returns the retry window of producers, within which the replicas deduplicate a repeated batch.
-    pub(crate) fn retries_within(&self) -> Duration {
+    pub(crate) fn producer_retry_window(&self) -> Duration {
         let has_production_settings = self.has_defaults;
         if has_production_settings {
             return replicas::Settings::default().retries_within;

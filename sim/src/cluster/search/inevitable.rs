@@ -4,7 +4,7 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 
 use crate::cluster::app::Application;
-use crate::cluster::app::erased::Erased;
+use crate::cluster::app::erased::ErasedApplication;
 use crate::cluster::scenario::Scenario;
 use crate::cluster::workload::default_app::DefaultApp;
 use crate::cluster::world::pure::World;
@@ -25,7 +25,7 @@ pub fn find_inevitable_time<A: Application>(
     question: &Question,
 ) -> Answer {
     // The type of the application is erased, so that the world is compiled only once.
-    let new_erased_app = || Erased::new(new_app());
+    let new_erased_app = || ErasedApplication::new(new_app());
     locate_cause(violated_at, question, &|redraw_at, attempt| {
         violates_after_redraw(scenario, &new_erased_app, rule, redraw_at, attempt, &question.ignored)
     })
@@ -47,7 +47,7 @@ pub fn find_inevitable_time_with_default_app(
 /// `attempt` selects the new seed.
 fn violates_after_redraw<'a>(
     scenario: &Scenario,
-    new_app: &dyn Fn() -> Erased<'a>,
+    new_app: &dyn Fn() -> ErasedApplication<'a>,
     rule: Rule,
     redraw_at: Duration,
     attempt: u64,

@@ -123,14 +123,14 @@ impl Shard {
     }
 
     /// Returns the configuration of the whole sweep. Its shards may differ in `shard` and `jobs`, so those get fixed values.
-    fn sweep_config(&self) -> SweepConfig {
+    fn unsharded_config(&self) -> SweepConfig {
         SweepConfig { shard: UNSHARDED, jobs: 1, ..self.order.clone() }
     }
 
     fn is_from_same_sweep(&self, other: &Shard) -> bool {
         self.commit == other.commit
             && self.shard_count() == other.shard_count()
-            && self.sweep_config() == other.sweep_config()
+            && self.unsharded_config() == other.unsharded_config()
     }
 }
 
@@ -163,7 +163,7 @@ pub fn merge(shards: Vec<Shard>) -> Result<(SweepConfig, Summary, Duration), Sha
     if !missing.is_empty() {
         return Err(ShardError::Missing { missing, shard_count });
     }
-    let config = first_shard.sweep_config();
+    let config = first_shard.unsharded_config();
     let mut summary = Summary::default();
     let mut total_time = Duration::ZERO;
     for shard in shards_by_number.into_values() {

@@ -8,7 +8,7 @@ use core::time::Duration;
 use rivven_cluster::primitives::to_u64;
 
 use crate::cluster::checkers::{Rule, Violation};
-use crate::cluster::faults::{damaged_nodes, lost_voter_count_max, tolerated_loss_count};
+use crate::cluster::faults::{damaged_nodes, removed_voter_count_max, tolerated_loss_count};
 use crate::cluster::scenario::Scenario;
 use crate::cluster::scenario::shape::Shape;
 use crate::cluster::world::Report;
@@ -50,7 +50,7 @@ pub fn shrink_in_parallel(
         })
     };
     Some(
-        Shrinker { runs_max, jobs: thread_count, find_failures: &run_candidates, on_progress }
+        Shrinker { runs_max, parallelism: thread_count, run_scenarios: &run_candidates, on_progress }
             .shrink(scenario, violation),
     )
 }
@@ -157,7 +157,7 @@ impl Shrink for Scenario {
             // Only a joint change removes several voters at once.
             let removed_count =
                 if let Fault::JointRemoval { nodes } = &window.fault { nodes.len() } else { 0 };
-            to_u64(removed_count) >= self.shape.initial_members()
+            to_u64(removed_count) >= self.shape.initial_member_count()
         };
         if self.faults.iter().any(removes_all_voters) {
             return false;
@@ -170,7 +170,7 @@ impl Shrink for Scenario {
                 lost_nodes.extend(window.fault.victims());
             }
         }
-        let removed_voter_count = lost_voter_count_max(&self.faults);
+        let removed_voter_count = removed_voter_count_max(&self.faults);
         let lost_nodes_max = tolerated_loss_count(&self.shape, removed_voter_count);
         lost_nodes.len() <= lost_nodes_max
     }

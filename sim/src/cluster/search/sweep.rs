@@ -127,7 +127,7 @@ pub struct Summary {
 }
 
 impl Summary {
-    fn add(&mut self, scenario: &Scenario, report: &Report) {
+    fn add_run(&mut self, scenario: &Scenario, report: &Report) {
         let counts = report.history.counts();
         self.seeds += 1;
         self.simulated += report.simulated;
@@ -182,8 +182,8 @@ impl Summary {
 
     /// Returns the coverage marks of this world that were never reached.
     pub fn unreached_marks(&self, world: WorldKind) -> Vec<Mark> {
-        let marks = Mark::ALL.iter().copied().filter(|mark| mark.is_of(world));
-        marks.filter(|mark| self.marks.of(*mark) == 0).collect()
+        let marks = Mark::ALL.iter().copied().filter(|mark| mark.is_reachable_in(world));
+        marks.filter(|mark| self.marks.count_of(*mark) == 0).collect()
     }
 
     /// Returns the rules that were checked in too few runs, each with its required number of runs.
@@ -228,7 +228,7 @@ pub fn sweep(config: &SweepConfig, on_run: impl Fn(&Scenario, &Report) -> bool +
         let is_untraced = !config.has_hashes;
         let options = Options { ignored: config.ignored.clone(), is_untraced, ..Options::default() };
         let report = run(&scenario, options);
-        lock(&summary).add(&scenario, &report);
+        lock(&summary).add_run(&scenario, &report);
         let must_stop = config.stops_at_violation && report.violation.is_some();
         let caller_continues = on_run(&scenario, &report);
         caller_continues && !must_stop

@@ -58,7 +58,7 @@ pub struct Device {
     /// For each pending command of the device, the number of pending changes of the folder that came before it. This
     /// orders commands and changes in one sequence.
     file_changes_before_command: Arc<Mutex<Vec<usize>>>,
-    reuse: Arc<Mutex<PageReuse>>,
+    page_reuse: Arc<Mutex<PageReuse>>,
 }
 
 /// Accounts for the space of the device as if the database engine reused all its free pages before it took more space.
@@ -68,7 +68,7 @@ pub struct Device {
 /// redb can fill earlier than this one.
 ///
 /// Within a commit, the engine can also overwrite a page that was remapped. That page takes space again only at the
-/// next [`Device::reclaim`].
+/// next [`Device::mark_unused_space_reusable`].
 #[derive(Default)]
 struct PageReuse {
     /// Bytes of the free pages that still take space.
@@ -84,7 +84,7 @@ impl Default for Device {
             ended_processes_at_attach: 0,
             folder: SimFolder::empty_and_durable(),
             file_changes_before_command: Arc::default(),
-            reuse: Arc::default(),
+            page_reuse: Arc::default(),
         }
     }
 }
@@ -103,7 +103,7 @@ impl DiskState for CachedFile {
 
     fn apply_partially(&mut self, command: &Command, rng: &mut Stream) {
         if let Command::Write { offset, data } = command {
-            self.write_partially(*offset, data, rng);
+            self.write_some(*offset, data, rng);
         }
     }
 
@@ -150,34 +150,35 @@ impl Device {
 
     /// Returns the space that the device takes on its disk.
     fn allocated_bytes(&self) -> usize {
-        let written_bytes = lock(&self.disk).current().visible().allocated_bytes();
-        written_bytes.saturating_sub(lock(&self.reuse).remapped_bytes)
+        let written_bytes = lock(&self.disk).current().seen().allocated_bytes();
+        written_bytes.saturating_sub(lock(&self.page_reuse).remapped_bytes)
     }
 
     /// Returns the space that the device takes, without the pages that its engine can reuse.
     pub(crate) fn used_bytes(&self) -> u64 {
         let allocated_bytes = self.allocated_bytes();
-        to_u64(allocated_bytes.saturating_sub(lock(&self.reuse).reusable_bytes))
+        to_u64(allocated_bytes.saturating_sub(lock(&self.page_reuse).reusable_bytes))
     }
 
     /// Marks all allocated space as reusable, except for the `engine_used_bytes`. Returns the reusable bytes.
     ///
     /// Remapped pages that the engine uses again take new space, so this fails if the disk is full.
-    pub(crate) fn reclaim(&self, engine_used_bytes: u64) -> io::Result<u64> {
-        let written_bytes = self.lock_disk()?.current().visible().allocated_bytes();
+    pub(crate) fn mark_unused_space_reusable(&self, engine_used_bytes: u64) -> io::Result<u64> {
+        let written_bytes = self.lock_disk()?.current().seen().allocated_bytes();
         // A page that was never written takes no space, even if the engine counts it.
         let used_bytes = to_usize(engine_used_bytes).min(written_bytes);
         let allocated_before = self.allocated_bytes();
         let allocated_after = allocated_before.max(used_bytes);
         self.folder.allocate_for_device(allocated_after - allocated_before)?;
         let reusable_bytes = allocated_after - used_bytes;
-        *lock(&self.reuse) = PageReuse { reusable_bytes, remapped_bytes: written_bytes - allocated_after };
+        *lock(&self.page_reuse) =
+            PageReuse { reusable_bytes, remapped_bytes: written_bytes - allocated_after };
         Ok(to_u64(reusable_bytes))
     }
 
-    /// Returns whether the engine must call [`reclaim`](Self::reclaim) after a commit, to keep the free space accurate.
+    /// Returns whether the engine must call [`mark_unused_space_reusable`](Self::mark_unused_space_reusable) after a commit, to keep the free space accurate.
     pub(crate) fn has_remapped_pages(&self) -> bool {
-        lock(&self.reuse).remapped_bytes > 0
+        lock(&self.page_reuse).remapped_bytes > 0
     }
 
     /// Charges the space of the device to the disk that it shares with its files.
@@ -218,7 +219,7 @@ impl Device {
                 device_done_count += 1;
             }
         }
-        let mut loss = lock(&self.disk).cut_after(device_done_count, crash_mode, rng);
+        let mut loss = lock(&self.disk).crash_after(device_done_count, crash_mode, rng);
         // The folder draws from a copy of the stream, so that its contents do not affect the later draws of the caller.
         loss += self.folder.cut_after(done_count - device_done_count, crash_mode, &mut rng.clone());
         self.update_usage();
@@ -233,8 +234,8 @@ impl Device {
     ///
     /// The error of the store.
     #[cfg(feature = "cluster")]
-    pub fn create_store_if_empty(&self, place: &str, owner: &Owner) -> Result<(), StorageError> {
-        if !lock(&self.disk).current().visible().is_empty() {
+    pub fn make(&self, place: &str, owner: &Owner) -> Result<(), StorageError> {
+        if !lock(&self.disk).current().seen().is_empty() {
             return Ok(());
         }
         let staging_device = Device::default();
@@ -246,13 +247,13 @@ impl Device {
 
     /// Returns the durable contents.
     pub fn image(&self) -> Content {
-        lock(&self.disk).settled().durable().clone()
+        lock(&self.disk).without_pending_commands().disk().clone()
     }
 
     /// Replaces the contents. An empty image empties the device.
     pub fn replace(&self, image: Content) {
-        lock(&self.disk).replace(CachedFile::from_durable(image));
-        *lock(&self.reuse) = PageReuse::default();
+        lock(&self.disk).replace(CachedFile::of(image));
+        *lock(&self.page_reuse) = PageReuse::default();
         self.settle();
         self.update_usage();
     }
@@ -302,8 +303,8 @@ impl Device {
             return Err(io::ErrorKind::StorageFull.into());
         }
         if let Command::Write { offset, data } = &command {
-            let hole_bytes = disk.current().visible().bytes_to_allocate(*offset..offset + data.len());
-            let mut reuse = lock(&self.reuse);
+            let hole_bytes = disk.current().seen().bytes_to_allocate(*offset..offset + data.len());
+            let mut reuse = lock(&self.page_reuse);
             let remapped_bytes = hole_bytes.min(reuse.reusable_bytes);
             self.folder.allocate_for_device(hole_bytes - remapped_bytes)?;
             reuse.reusable_bytes -= remapped_bytes;
@@ -318,7 +319,7 @@ impl Device {
     fn actual_offset(&self, offset: usize, length: usize) -> usize {
         let mut disk = lock(&self.disk);
         // The number of pages at which a write of this length can begin and still end inside the file.
-        let start_page_count = disk.current().visible().len().saturating_sub(length) / PAGE_BYTES;
+        let start_page_count = disk.current().seen().len().saturating_sub(length) / PAGE_BYTES;
         if start_page_count == 0 {
             return offset;
         }
@@ -331,7 +332,7 @@ impl Device {
 #[cfg(feature = "redb")]
 impl StorageBackend for Device {
     fn len(&self) -> Result<u64, io::Error> {
-        Ok(to_u64(self.lock_disk()?.current().visible().len()))
+        Ok(to_u64(self.lock_disk()?.current().seen().len()))
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), io::Error> {
@@ -340,7 +341,7 @@ impl StorageBackend for Device {
             return Err(io::Error::other("the medium cannot be read"));
         }
         let start = usize::try_from(offset).map_err(io::Error::other)?;
-        let is_within_file = disk.current().visible().read(start, out);
+        let is_within_file = disk.current().seen().read(start, out);
         if is_within_file { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
     }
 
@@ -448,11 +449,14 @@ mod tests {
         device.set_capacity(2 * page);
         write(&device, 0, 1);
         write(&device, 1, 1);
-        assert_eq!(device.reclaim(page).unwrap(), page);
+        assert_eq!(device.mark_unused_space_reusable(page).unwrap(), page);
         write(&device, 2, 1);
         assert!(StorageBackend::write(&device, 3 * page, &[1]).is_err());
-        assert_eq!(device.reclaim(2 * page).unwrap(), 0);
-        assert_eq!(device.reclaim(3 * page).unwrap_err().kind(), io::ErrorKind::StorageFull);
+        assert_eq!(device.mark_unused_space_reusable(2 * page).unwrap(), 0);
+        assert_eq!(
+            device.mark_unused_space_reusable(3 * page).unwrap_err().kind(),
+            io::ErrorKind::StorageFull
+        );
     }
 
     #[test]

@@ -64,7 +64,7 @@ impl<C: DiskState> BusyDisk<C> {
     }
 
     /// Returns the state without the pending commands.
-    pub fn settled(&self) -> &C {
+    pub fn without_pending_commands(&self) -> &C {
         &self.settled
     }
 
@@ -88,7 +88,7 @@ impl<C: DiskState> BusyDisk<C> {
     }
 
     /// Simulates a crash after the first `done_count` pending commands. Returns what was lost.
-    pub fn cut_after(&mut self, done_count: usize, crash_mode: CrashMode, rng: &mut Stream) -> Loss {
+    pub fn crash_after(&mut self, done_count: usize, crash_mode: CrashMode, rng: &mut Stream) -> Loss {
         self.ended_process_count += 1;
         let pending_commands = core::mem::take(&mut self.pending_commands);
         let (done_commands, unsent_commands) =

@@ -42,7 +42,7 @@ impl Content {
             return false;
         }
         let range = offset..end;
-        for page_index in pages_of(&range) {
+        for page_index in touched_pages(&range) {
             let Overlap { in_page, in_buffer } = overlap(page_index, &range);
             buffer[in_buffer].copy_from_slice(&self.pages[page_index][in_page]);
         }
@@ -57,7 +57,7 @@ impl Content {
     /// Returns the total size of the pages in this byte range that are holes or lie beyond the end of the file.
     pub(crate) fn bytes_to_allocate(&self, range: Range<usize>) -> usize {
         let is_unallocated = |page_index: &usize| self.pages.get(*page_index).is_none_or(is_hole);
-        pages_of(&range).filter(is_unallocated).count() * PAGE_BYTES
+        touched_pages(&range).filter(is_unallocated).count() * PAGE_BYTES
     }
 
     /// Returns a copy of a byte range, which must lie within the file.
@@ -81,7 +81,7 @@ impl Content {
             self.set_length(range.end);
         }
         let pages = Arc::make_mut(&mut self.pages);
-        for page_index in pages_of(&range) {
+        for page_index in touched_pages(&range) {
             let Overlap { in_page, in_buffer } = overlap(page_index, &range);
             pages[page_index] = if in_page.len() == PAGE_BYTES {
                 bytes.slice(in_buffer)
@@ -111,7 +111,7 @@ impl Content {
     }
 
     /// Flips the bits of `bit_mask` in one byte. Does nothing beyond the end of the file.
-    pub fn flip(&mut self, offset: usize, bit_mask: u8) {
+    pub fn flip_bits(&mut self, offset: usize, bit_mask: u8) {
         if offset < self.length {
             self.write(offset, &Bytes::copy_from_slice(&[self[offset] ^ bit_mask]));
         }
@@ -141,7 +141,7 @@ impl Index<usize> for Content {
 }
 
 /// Returns the indexes of the pages that a range of bytes touches.
-fn pages_of(range: &Range<usize>) -> Range<usize> {
+fn touched_pages(range: &Range<usize>) -> Range<usize> {
     if range.is_empty() { 0..0 } else { range.start / PAGE_BYTES..range.end.div_ceil(PAGE_BYTES) }
 }
 

@@ -183,7 +183,7 @@ impl SimFolder {
     }
 
     /// Checks whether a [pending](Self::pending) change creates, renames or removes a file.
-    pub fn has_pending_name_change(&self) -> bool {
+    pub fn is_renaming(&self) -> bool {
         lock(&self.disk).pending_commands().iter().any(|change| matches!(change, Change(Operation::Name(_))))
     }
 
@@ -198,12 +198,12 @@ impl SimFolder {
 
     /// Simulates a crash after the first `done_count` pending changes. Returns what was lost.
     pub fn cut_after(&self, done_count: usize, crash_mode: CrashMode, rng: &mut Stream) -> Loss {
-        lock(&self.disk).cut_after(done_count, crash_mode, rng)
+        lock(&self.disk).crash_after(done_count, crash_mode, rng)
     }
 
     /// Returns the durable contents.
     pub fn image(&self) -> Image {
-        lock(&self.disk).settled().image()
+        lock(&self.disk).without_pending_commands().image()
     }
 
     /// Creates a disk with these contents.
@@ -256,7 +256,7 @@ impl SimFolder {
     pub fn rot(&self, rng: &mut Stream) -> u64 {
         let image = self.image();
         let file_ids: Vec<u64> = image.names.values().copied().collect();
-        let last_write = lock(&self.disk).settled().last_write;
+        let last_write = lock(&self.disk).without_pending_commands().last_write;
         // Damage to the last write looks like a write that was never finished.
         let hits_last_write = file_ids.contains(&last_write.file_id) && rng.chance(1, 3);
         let damage_count = rng.between(1, 5);
@@ -297,7 +297,11 @@ impl SimFolder {
     /// `None` if that copy is in one of the last `spared_segment_count` segments.
     ///
     /// Older copies are ignored: they belong to other writes, which were truncated or moved.
-    pub(crate) fn locate(&self, payload: &[u8], spared_segment_count: usize) -> Option<(String, usize)> {
+    pub(crate) fn locate_in_log(
+        &self,
+        payload: &[u8],
+        spared_segment_count: usize,
+    ) -> Option<(String, usize)> {
         let image = self.image();
         let segments = image.names.iter().filter(|(name, _)| name.starts_with(SEGMENT_PREFIX));
         for (newer_segment_count, (name, file_id)) in segments.rev().enumerate() {
@@ -330,7 +334,7 @@ impl SimFolder {
     }
 
     /// Makes the sector with this byte of a file unreadable, if the file exists.
-    pub(crate) fn lose_sector(&self, name: &str, offset: usize) {
+    pub(crate) fn make_sector_unreadable(&self, name: &str, offset: usize) {
         lock(&self.disk).modify(|state| {
             if let Some(file_id) = state.visible_names.get(name).copied() {
                 state.cached_file_mut(file_id).lose_sector(offset);
@@ -339,7 +343,7 @@ impl SimFolder {
     }
 
     /// Returns the durable content of a file.
-    pub(crate) fn content(&self, name: &str) -> Option<Bytes> {
+    pub(crate) fn durable_content(&self, name: &str) -> Option<Bytes> {
         let image = self.image();
         let file_id = image.names.get(name)?;
         image.files.get(file_id).map(Content::to_bytes)
@@ -351,7 +355,7 @@ impl SimFolder {
     }
 
     /// Checks whether a file exists.
-    pub(crate) fn has(&self, name: &str) -> bool {
+    pub(crate) fn has_file(&self, name: &str) -> bool {
         lock(&self.disk).current().visible_names.contains_key(name)
     }
 
@@ -431,13 +435,13 @@ impl SimFolder {
             return Err(io::ErrorKind::StorageFull.into());
         }
         if let Operation::Write { file_id, offset, bytes } = &operation {
-            let extra_bytes = (offset + bytes.len()).saturating_sub(disk.current().length(*file_id));
+            let extra_bytes = (offset + bytes.len()).saturating_sub(disk.current().file_length(*file_id));
             lock(&self.space).check_room_for(disk.current(), extra_bytes)?;
         }
         if let Operation::Write { file_id, offset, .. } = &mut operation
             && let Some(shift_sectors) = disk.disk_faults.misdirects_by
         {
-            let file_length = disk.current().length(*file_id);
+            let file_length = disk.current().file_length(*file_id);
             let shifted_offset = *offset + to_usize(shift_sectors) * SECTOR_BYTES;
             // The offset wraps around at the end of the file.
             *offset = if file_length == 0 { 0 } else { shifted_offset % file_length };
@@ -505,10 +509,7 @@ impl FolderState {
             unsynced_name_changes: Vec::new(),
             pinned_file_ids: Vec::new(),
             last_file_id: files.keys().last().copied().unwrap_or(0),
-            files: files
-                .into_iter()
-                .map(|(file_id, content)| (file_id, CachedFile::from_durable(content)))
-                .collect(),
+            files: files.into_iter().map(|(file_id, content)| (file_id, CachedFile::of(content))).collect(),
             last_write: Extent::default(),
         }
     }
@@ -517,20 +518,20 @@ impl FolderState {
         let mut files = SortedMap::new();
         for file_id in self.durable_names.values() {
             if let Some(file) = self.files.get(file_id) {
-                files.insert(*file_id, file.durable().clone());
+                files.insert(*file_id, file.disk().clone());
             }
         }
         Image { names: Names::clone(&self.durable_names), files }
     }
 
     /// Returns the visible length of a file, or 0 if it no longer exists.
-    fn length(&self, file_id: u64) -> usize {
-        self.files.get(&file_id).map_or(0, |file| file.visible().len())
+    fn file_length(&self, file_id: u64) -> usize {
+        self.files.get(&file_id).map_or(0, |file| file.seen().len())
     }
 
     /// Returns the total length of all files that have a name.
     fn used_bytes(&self) -> usize {
-        self.visible_names.values().map(|file_id| self.length(*file_id)).sum()
+        self.visible_names.values().map(|file_id| self.file_length(*file_id)).sum()
     }
 
     fn cached_file_mut(&mut self, file_id: u64) -> &mut CachedFile {
@@ -600,7 +601,7 @@ impl DiskState for FolderState {
 
     fn apply_partially(&mut self, Change(operation): &Change, rng: &mut Stream) {
         if let Operation::Write { file_id, offset, bytes } = operation {
-            self.cached_file_mut(*file_id).write_partially(*offset, bytes, rng);
+            self.cached_file_mut(*file_id).write_some(*offset, bytes, rng);
         }
     }
 
@@ -736,7 +737,7 @@ impl Drop for SimFile {
 impl FileBytes for SimFile {
     fn length(&self) -> io::Result<u64> {
         let disk = self.folder.lock_disk()?;
-        let length = disk.current().length(self.file_id);
+        let length = disk.current().file_length(self.file_id);
         Ok(to_u64(length))
     }
 
@@ -750,7 +751,7 @@ impl FileBytes for SimFile {
         if !file.is_readable(start, buffer.len()) {
             return Err(io::Error::from_raw_os_error(EIO));
         }
-        let is_within_file = file.visible().read(start, buffer);
+        let is_within_file = file.seen().read(start, buffer);
         if is_within_file { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
     }
 

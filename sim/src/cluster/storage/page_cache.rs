@@ -43,17 +43,17 @@ enum Change {
 
 impl CachedFile {
     /// Creates a file that is fully on the disk.
-    pub fn from_durable(content: Content) -> CachedFile {
+    pub fn of(content: Content) -> CachedFile {
         CachedFile { durable: content.clone(), visible: content, ..CachedFile::default() }
     }
 
     /// Returns the contents as processes see them.
-    pub fn visible(&self) -> &Content {
+    pub fn seen(&self) -> &Content {
         &self.visible
     }
 
     /// Returns the contents that survive a power loss.
-    pub fn durable(&self) -> &Content {
+    pub fn disk(&self) -> &Content {
         &self.durable
     }
 
@@ -64,7 +64,7 @@ impl CachedFile {
 
     /// Checks whether the disk can read these bytes.
     pub fn is_readable(&self, offset: usize, length: usize) -> bool {
-        let sectors = blocks_of(offset..offset + length, SECTOR_BYTES);
+        let sectors = touched_blocks(offset..offset + length, SECTOR_BYTES);
         self.bad_sectors.range(sectors).next().is_none()
     }
 
@@ -72,12 +72,12 @@ impl CachedFile {
     pub fn write(&mut self, offset: usize, bytes: &Bytes) {
         let written_range = offset..offset + bytes.len();
         // A disk replaces a bad sector when it is written.
-        let written_sectors = blocks_of(written_range.clone(), SECTOR_BYTES);
+        let written_sectors = touched_blocks(written_range.clone(), SECTOR_BYTES);
         self.bad_sectors.retain(|sector| !written_sectors.contains(sector));
         self.visible.write(offset, bytes);
         // A write to a stale page makes the whole page dirty again, up to the end of the file.
         let mut dirty_range = written_range.clone();
-        for page in blocks_of(written_range.clone(), PAGE_BYTES) {
+        for page in touched_blocks(written_range.clone(), PAGE_BYTES) {
             let was_stale = self.stale_pages.remove(&page);
             if was_stale {
                 let page_start = page * PAGE_BYTES;
@@ -94,7 +94,7 @@ impl CachedFile {
     }
 
     /// Writes only a random number of the first pages, because the process is killed during the write.
-    pub fn write_partially(&mut self, offset: usize, bytes: &Bytes, rng: &mut Stream) {
+    pub fn write_some(&mut self, offset: usize, bytes: &Bytes, rng: &mut Stream) {
         let page_count = bytes.len().div_ceil(PAGE_BYTES);
         let copied_page_count = below(rng, page_count + 1);
         // The kernel copies page by page, so the write stops at a page boundary of the file.
@@ -144,7 +144,7 @@ impl CachedFile {
                     old_length.min(new_length)..old_length.max(new_length)
                 }
             };
-            self.stale_pages.extend(blocks_of(changed_range, PAGE_BYTES));
+            self.stale_pages.extend(touched_blocks(changed_range, PAGE_BYTES));
         }
     }
 
@@ -198,13 +198,13 @@ impl CachedFile {
 
     /// Flips the bits of `bit_mask` in one byte, on the disk and in memory.
     pub fn flip(&mut self, offset: usize, bit_mask: u8) {
-        self.durable.flip(offset, bit_mask);
-        self.visible.flip(offset, bit_mask);
+        self.durable.flip_bits(offset, bit_mask);
+        self.visible.flip_bits(offset, bit_mask);
     }
 }
 
 /// Returns the indexes of the blocks (sectors or pages) of size `block_size` that a byte range touches.
-fn blocks_of(byte_range: Range<usize>, block_size: usize) -> Range<usize> {
+fn touched_blocks(byte_range: Range<usize>, block_size: usize) -> Range<usize> {
     (byte_range.start / block_size)..byte_range.end.div_ceil(block_size)
 }
 
@@ -228,31 +228,31 @@ mod tests {
     #[test]
     fn data_of_a_failed_sync_never_reaches_the_disk() {
         for drops_pages in [false, true] {
-            let mut file = CachedFile::from_durable(vec![1; PAGE_BYTES].into());
+            let mut file = CachedFile::of(vec![1; PAGE_BYTES].into());
             file.write(0, &Bytes::from_static(&[2]));
             file.fail_sync(drops_pages);
             file.sync();
             let expected = if drops_pages { 1 } else { 2 };
-            assert_eq!((file.visible()[0], file.durable()[0]), (expected, 1));
+            assert_eq!((file.seen()[0], file.disk()[0]), (expected, 1));
             lose_power(&mut file);
-            assert_eq!(file.visible()[0], 1);
+            assert_eq!(file.seen()[0], 1);
         }
     }
 
     #[test]
     fn rewritten_page_is_synced_completely() {
-        let mut file = CachedFile::from_durable(vec![1; 2 * PAGE_BYTES].into());
+        let mut file = CachedFile::of(vec![1; 2 * PAGE_BYTES].into());
         file.write(0, &vec![2; 2 * PAGE_BYTES].into());
         file.fail_sync(false);
         file.write(100, &Bytes::from_static(&[3]));
         file.sync();
         lose_power(&mut file);
-        assert_eq!((file.visible()[0], file.visible()[100], file.visible()[PAGE_BYTES]), (2, 3, 1));
+        assert_eq!((file.seen()[0], file.seen()[100], file.seen()[PAGE_BYTES]), (2, 3, 1));
     }
 
     #[test]
     fn a_bad_sector_is_unreadable_until_it_is_written() {
-        let mut file = CachedFile::from_durable(vec![1; 3 * SECTOR_BYTES].into());
+        let mut file = CachedFile::of(vec![1; 3 * SECTOR_BYTES].into());
         file.lose_sector(SECTOR_BYTES + 7);
         assert!(file.is_readable(0, SECTOR_BYTES) && file.is_readable(2 * SECTOR_BYTES, 1));
         assert!(!file.is_readable(SECTOR_BYTES - 1, 2));
@@ -262,11 +262,11 @@ mod tests {
 
     #[test]
     fn pages_marked_clean_by_a_failed_sync_are_lost_on_eviction() {
-        let mut file = CachedFile::from_durable(vec![1; 2 * PAGE_BYTES].into());
+        let mut file = CachedFile::of(vec![1; 2 * PAGE_BYTES].into());
         file.write(0, &Bytes::from_static(&[2]));
         file.fail_sync(false);
         file.write(PAGE_BYTES, &Bytes::from_static(&[3]));
         file.evict();
-        assert_eq!((file.visible()[0], file.visible()[PAGE_BYTES]), (1, 3));
+        assert_eq!((file.seen()[0], file.seen()[PAGE_BYTES]), (1, 3));
     }
 }

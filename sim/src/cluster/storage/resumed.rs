@@ -48,7 +48,7 @@ pub(crate) fn with_batches_from_full_read<F: Folder>(
 }
 
 /// Returns whether the logs in `resumed` have the same offsets, leader epochs and high watermarks as `full_logs`.
-pub(crate) fn has_same_extents(resumed: &Durable, full_logs: &Logs<()>) -> bool {
+pub(crate) fn has_same_log_summaries(resumed: &Durable, full_logs: &Logs<()>) -> bool {
     // `Logs::stored` returns the summary of each log.
     let compared_fields =
         |summary: LogSummary| (summary.partition, summary.start, summary.end, summary.epochs);
@@ -74,7 +74,7 @@ pub(crate) fn with_batches_from_logs(mut resumed: Durable, full_logs: &Logs<()>)
         Vec::from_iter(logs.stored().into_iter().map(shown_fields))
     };
     assert!(
-        has_same_extents(&resumed, full_logs),
+        has_same_log_summaries(&resumed, full_logs),
         "a start finds {:?}, but the store has {:?}",
         describe(&resumed.logs),
         describe(full_logs)

@@ -30,7 +30,7 @@ use crate::cluster::checkers::{
 use crate::cluster::observe::coverage::{Coverage, Mark};
 use crate::cluster::scenario::conditions::{Traffic, Trial};
 use crate::cluster::scenario::shape::Shape;
-use crate::cluster::world::identities::Holder;
+use crate::cluster::world::identities::CertificateHolder;
 use crate::kit::faults::{Effects, FaultKind, Window};
 use crate::kit::runtime::MILLISECOND;
 
@@ -46,7 +46,7 @@ pub(crate) trait WorkloadEnvironment: Send + Sync {
     fn client_with_certificate(
         &self,
         only_address: Option<PeerName>,
-        holder: Holder,
+        holder: CertificateHolder,
         timeout: Duration,
         seed: Seed,
     ) -> Client;
@@ -95,11 +95,11 @@ pub(crate) enum WorkloadEvent {
     /// The result that a producer or consumer has received.
     Responded(ClientResponse),
     /// What a member of the consumer group has done.
-    Delivered(GroupReport),
+    Group(GroupReport),
     /// The program itself has found a violation of this rule, with this description.
     Violated(Rule, String),
     /// The outcome of a call, for the liveness checks.
-    Called(CallReport),
+    CallEnded(CallReport),
     /// A result that the model of the log must explain.
     Claimed(Claim),
     /// An operator is about to suspend the programs: they lose their access or their sessions.
@@ -157,14 +157,14 @@ impl WorkloadEvent {
         match self {
             WorkloadEvent::Observed(observation) => checkers.on_observation(observation),
             WorkloadEvent::Responded(response) => checkers.on_client_response(response),
-            WorkloadEvent::Delivered(delivery) => checkers.on_delivery(delivery),
+            WorkloadEvent::Group(delivery) => checkers.on_group_report(delivery),
             WorkloadEvent::Violated(rule, description) => checkers.record_violation(rule, description),
-            WorkloadEvent::Called(report) => checkers.on_call(report),
+            WorkloadEvent::CallEnded(report) => checkers.on_call(report),
             WorkloadEvent::Claimed(claim) => checkers.on_claim(claim),
             WorkloadEvent::SuspensionBegins => checkers.on_suspension_start(),
             WorkloadEvent::SuspensionEnds => checkers.on_suspension_end(),
             WorkloadEvent::Health { began_ns, health } => checkers.on_health_report(began_ns, *health),
-            WorkloadEvent::Exempt(exemption) => checkers.exempt(exemption),
+            WorkloadEvent::Exempt(exemption) => checkers.record_exemption(exemption),
             WorkloadEvent::FaultTookEffect(id, kind) => {
                 // A procedure whose effect is reported has been exercised, which counts as a check of its rule.
                 if kind.is_procedure() {
@@ -192,7 +192,7 @@ pub(crate) struct Progress {
     /// Highest commit index of any node.
     pub(crate) commit_index: LogIndex,
     /// Last index of the longest log.
-    pub(crate) last_index: LogIndex,
+    pub(crate) highest_log_index: LogIndex,
     /// The feature level that the cluster has committed.
     feature_level: u16,
 }
@@ -221,7 +221,7 @@ struct State {
     /// Hosts whose nodes have stopped after a [`HostCommand::Stop`].
     stopped_hosts: BTreeSet<u64>,
     /// Description of what the operator is waiting for. It is empty before the first procedure, and `None` after the last.
-    operator_goal: Option<String>,
+    operator_awaited_condition: Option<String>,
     /// Whether the operator has begun a procedure.
     has_operator_begun: bool,
     /// The random stream of each program, by its ID.
@@ -233,7 +233,7 @@ impl WorldHandle {
         let has_procedure = faults.iter().any(|window| window.fault.kind().is_procedure());
         // The description is empty until the operator begins, but the run must already wait for the procedures.
         let awaited_condition = has_procedure.then(String::new);
-        let state = State { operator_goal: awaited_condition, ..State::default() };
+        let state = State { operator_awaited_condition: awaited_condition, ..State::default() };
         let shared = Shared {
             shape: shape.clone(),
             has_procedure,
@@ -260,7 +260,7 @@ impl WorldHandle {
             program_id,
             rng,
             identity: None,
-            node: None,
+            embedding_node: None,
             has_crashed: Arc::default(),
         }
     }
@@ -278,7 +278,7 @@ impl WorldHandle {
         state.progress = Progress {
             now_ns,
             commit_index: checkers.commit_index(),
-            last_index: checkers.last_index(),
+            highest_log_index: checkers.last_index(),
             feature_level: checkers.feature_level(),
         };
         if phase > state.phase {
@@ -299,8 +299,8 @@ impl WorldHandle {
     }
 
     /// Returns what the operator is waiting for, unless all procedures are done.
-    pub(crate) fn operator_goal(&self) -> Option<String> {
-        lock(&self.shared.state).operator_goal.clone()
+    pub(crate) fn operator_awaited_condition(&self) -> Option<String> {
+        lock(&self.shared.state).operator_awaited_condition.clone()
     }
 
     pub(crate) fn phase(&self) -> Phase {
@@ -332,9 +332,9 @@ pub(crate) struct Actor {
     pub(crate) program_id: u64,
     rng: Arc<Mutex<Stream>>,
     /// The named certificate of a *restricted* program, to which the access policy applies; `None` for an unnamed client.
-    pub(super) identity: Option<Holder>,
+    pub(super) identity: Option<CertificateHolder>,
     /// The node in whose process the program runs; `None` if the program has a remote client.
-    pub(crate) node: Option<u64>,
+    pub(crate) embedding_node: Option<u64>,
     /// Whether the program has crashed and not started again. Its calls fail meanwhile.
     pub(super) has_crashed: Arc<AtomicBool>,
 }
@@ -346,7 +346,7 @@ impl Actor {
     }
 
     /// Calls a function with the program's random stream.
-    pub(crate) fn draw<T>(&self, sample: impl FnOnce(&mut Stream) -> T) -> T {
+    pub(crate) fn with_rng<T>(&self, sample: impl FnOnce(&mut Stream) -> T) -> T {
         sample(&mut lock(&self.rng))
     }
 
@@ -356,7 +356,7 @@ impl Actor {
 
     /// Draws a number below `bound`.
     pub(crate) fn below(&self, bound: u64) -> u64 {
-        self.draw(|rng| rng.below(bound))
+        self.with_rng(|rng| rng.below(bound))
     }
 
     /// Returns `true` with a probability of `1 / denominator`.
@@ -383,7 +383,7 @@ impl Actor {
 
     /// Draws a duration from `min_ms..max_ms` milliseconds.
     pub(crate) fn random_millis(&self, min_ms: u64, max_ms: u64) -> Duration {
-        Duration::from_millis(self.draw(|rng| rng.between(min_ms, max_ms)))
+        Duration::from_millis(self.with_rng(|rng| rng.between(min_ms, max_ms)))
     }
 
     /// Returns the timeout of the program's calls.
@@ -400,7 +400,7 @@ impl Actor {
     }
 
     /// Opens a client with the certificate of `holder`.
-    pub(crate) fn open_client_as(&self, holder: Holder) -> Client {
+    pub(crate) fn open_client_as(&self, holder: CertificateHolder) -> Client {
         let only_address = None;
         self.environment.client_with_certificate(
             only_address,
@@ -411,7 +411,7 @@ impl Actor {
     }
 
     /// Makes the program use this certificate instead of that of a client without a name.
-    pub(crate) fn with_identity(self, identity: Option<Holder>) -> Actor {
+    pub(crate) fn with_identity(self, identity: Option<CertificateHolder>) -> Actor {
         Actor { identity, ..self }
     }
 
@@ -459,8 +459,8 @@ impl Actor {
     }
 
     /// Returns whether programs may send this traffic now: the work is not over, and the traffic is not in its idle period.
-    pub(crate) fn is_active(&self, traffic: Traffic) -> bool {
-        !self.is_work_over() && self.shape().paused_until(traffic, self.now_ms()).is_none()
+    pub(crate) fn may_send(&self, traffic: Traffic) -> bool {
+        !self.is_work_over() && self.shape().idle_until(traffic, self.now_ms()).is_none()
     }
 
     /// Awaits `work`. Returns `None` if the run reaches `phase` first.
@@ -480,14 +480,14 @@ impl Actor {
     }
 
     /// Waits until a time in milliseconds.
-    pub(crate) async fn wait_until(&self, at_ms: u64) {
+    pub(crate) async fn wait_until_ms(&self, at_ms: u64) {
         sleep(Duration::from_millis(at_ms.saturating_sub(self.now_ms()))).await;
     }
 
     /// Waits while this traffic is in its idle period.
     pub(crate) async fn wait_while_idle(&self, traffic: Traffic) {
-        if let Some(resumes_at_ms) = self.shape().paused_until(traffic, self.now_ms()) {
-            self.wait_until(resumes_at_ms).await;
+        if let Some(resumes_at_ms) = self.shape().idle_until(traffic, self.now_ms()) {
+            self.wait_until_ms(resumes_at_ms).await;
         }
     }
 
@@ -509,7 +509,7 @@ impl Actor {
     }
 
     /// Counts a coverage mark as reached.
-    pub(crate) fn hit(&self, mark: Mark) {
+    pub(crate) fn record_coverage(&self, mark: Mark) {
         self.report(WorkloadEvent::Reached(mark));
     }
 
@@ -526,9 +526,9 @@ impl Actor {
     }
 
     /// Records what the operator is waiting for; `None` when all procedures are done.
-    pub(crate) fn set_operator_goal(&self, condition: Option<String>) {
+    pub(crate) fn set_operator_awaited_condition(&self, condition: Option<String>) {
         let mut state = lock(&self.world.shared.state);
-        state.operator_goal = condition;
+        state.operator_awaited_condition = condition;
         state.has_operator_begun = true;
     }
 

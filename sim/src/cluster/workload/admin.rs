@@ -40,7 +40,7 @@ pub fn draw_command(metadata: &Metadata, rng: &mut Stream) -> Option<Command> {
     let sampled_topic = sampled_partition.map(|(id, _)| id.topic);
     // Each kind of command gets one or more of the 16 rolls. The destructive ones need a second draw.
     match rng.below(16) {
-        0..=2 => create_random_topic(metadata, format!("topic-{}", rng.below(TOPICS_MAX)), rng),
+        0..=2 => random_topic_command(metadata, format!("topic-{}", rng.below(TOPICS_MAX)), rng),
         3 if rng.chance(1, 3) => Some(Command::DeleteTopic { topic: sampled_topic? }),
         3 | 4 => {
             // The first topic is extended more often than the others.
@@ -139,7 +139,7 @@ fn assign_new_topic(
 }
 
 /// Draws the command that creates a topic with this name.
-pub(super) fn create_random_topic(metadata: &Metadata, name: String, rng: &mut Stream) -> Option<Command> {
+pub(super) fn random_topic_command(metadata: &Metadata, name: String, rng: &mut Stream) -> Option<Command> {
     let partition_count = u32::try_from(rng.between(1, 6)).expect("the count is small");
     let replica_count = metadata.nodes().count().min(random_replica_count(rng));
     let replication_factor = u16::try_from(replica_count).expect("the count is small");
@@ -152,7 +152,7 @@ pub(super) fn create_random_topic(metadata: &Metadata, name: String, rng: &mut S
 }
 
 /// Returns the command that creates the large topic, unless the topic exists.
-pub fn create_large_topic(metadata: &Metadata, partition_count: u64) -> Option<Command> {
+pub fn large_topic_command(metadata: &Metadata, partition_count: u64) -> Option<Command> {
     if metadata.topic_named(LARGE_TOPIC).is_some() {
         return None;
     }
@@ -167,7 +167,7 @@ pub fn create_large_topic(metadata: &Metadata, partition_count: u64) -> Option<C
 }
 
 /// Returns the command that creates a topic with one replica of each partition.
-pub(super) fn create_unreplicated_topic(name: &str, assignments: Vec<Vec<NodeId>>) -> Command {
+pub(super) fn unreplicated_topic_command(name: &str, assignments: Vec<Vec<NodeId>>) -> Command {
     let recovery = Recovery::Manual;
     let retention = Retention::default();
     let spec = TopicSpec { name: name.to_owned(), replicas: 1, min_in_sync: 1, recovery, retention };

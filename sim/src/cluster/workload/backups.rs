@@ -86,7 +86,7 @@ pub(super) async fn take_backups(actor: Actor) {
             match client.back_up(&mut file, OnGap::Continue).await {
                 Ok(report) => Ok(BackupOutcome::Complete(report)),
                 Err(OnlineBackupError::Interrupted { address, reason }) => {
-                    let node = node_id(Address::of(&address).node);
+                    let node = node_id(Address::of(&address).host);
                     let failure = format!("{address} has interrupted a backup: {reason}");
                     Ok(BackupOutcome::Interrupted { node, failure })
                 }

@@ -59,7 +59,7 @@ impl Actor {
     }
 
     /// Starts the program, perhaps after a crash, and returns its new client.
-    pub(super) fn start_program(&self) -> Client {
+    pub(super) fn start_with_new_client(&self) -> Client {
         self.has_crashed.store(false, Ordering::Relaxed);
         self.open_client(Caller::Client)
     }
@@ -100,12 +100,12 @@ impl Actor {
             if !self.has_crashed.load(Ordering::Relaxed) {
                 let report = CallReport {
                     began_ns,
-                    node: self.node,
+                    node: self.embedding_node,
                     needs,
                     failure,
-                    may_follow_suspension: may_have_lost_access,
+                    may_be_due_to_suspension: may_have_lost_access,
                 };
-                self.report(WorkloadEvent::Called(report));
+                self.report(WorkloadEvent::CallEnded(report));
             }
             result
         }
@@ -115,9 +115,14 @@ impl Actor {
     pub(super) fn report_call(&self, began_ns: u64, needs: Needs, failure: Option<String>) {
         // Only a restricted program can lose its access.
         let is_restricted = self.identity.is_some();
-        let report =
-            CallReport { began_ns, node: self.node, needs, failure, may_follow_suspension: is_restricted };
-        self.report(WorkloadEvent::Called(report));
+        let report = CallReport {
+            began_ns,
+            node: self.embedding_node,
+            needs,
+            failure,
+            may_be_due_to_suspension: is_restricted,
+        };
+        self.report(WorkloadEvent::CallEnded(report));
     }
 
     /// Makes a call whose answer the program does not need. The checkers find its effect in the log.

@@ -20,7 +20,7 @@ impl Actor {
     ///
     /// `explains_result` checks the result against one state, and returns `None` if the model does not know enough about that state.
     #[track_caller]
-    pub(super) fn claim<T: Debug + Send + Sync + 'static>(
+    pub(super) fn check_against_model<T: Debug + Send + Sync + 'static>(
         &self,
         window: When,
         result: T,
@@ -33,7 +33,7 @@ impl Actor {
 
     /// Reports `result` as a violation unless `is_valid`. This is for conditions that do not depend on the model's state.
     #[track_caller]
-    pub(super) fn require(&self, is_valid: bool, result: impl Debug) {
+    pub(super) fn check_result(&self, is_valid: bool, result: impl Debug) {
         if !is_valid {
             self.report_violation(Rule::Model, self.describe(&result));
         }

@@ -58,7 +58,7 @@ pub(crate) struct Embedder {
     actor: Actor,
     client: Client,
     /// Name of its lock and its key, which the next process on its host uses, too.
-    name: String,
+    lock_and_key_name: String,
     host_history: Arc<Mutex<HostHistory>>,
     /// `None` while the process does not hold its lock.
     lock_guard: Option<LockGuard>,
@@ -70,9 +70,9 @@ pub(crate) struct Embedder {
 }
 
 /// Runs one process after the other, each with a new remote client.
-pub(super) async fn redeploy(actor: Actor) {
+pub(super) async fn run_successive_processes(actor: Actor) {
     let host_history = Arc::default();
-    actor.wait_until(FIRST_START_MS).await;
+    actor.wait_until_ms(FIRST_START_MS).await;
     while !actor.is_work_over() {
         let client = actor.open_client(Caller::Client);
         let mut embedder =
@@ -80,7 +80,7 @@ pub(super) async fn redeploy(actor: Actor) {
         tokio::select! {
             biased;
             () = actor.sleep_random_millis(500, 3000) => {}
-            never = embedder.work() => never,
+            never = embedder.run_forever() => never,
         }
         embedder.shut_down(client.shutdown()).await;
     }
@@ -93,12 +93,12 @@ impl Embedder {
         host_number: u64,
         host_history: Arc<Mutex<HostHistory>>,
     ) -> Embedder {
-        let name = format!("embedder {host_number}");
+        let lock_and_key_name = format!("embedder {host_number}");
         let client = Client::with_timeout(&client, actor.call_timeout());
         Embedder {
             actor,
             client,
-            name,
+            lock_and_key_name,
             host_history,
             lock_guard: None,
             watch: None,
@@ -108,9 +108,9 @@ impl Embedder {
     }
 
     /// Makes calls until the workload ends, and then idles. It never returns, so `T` can be any type.
-    pub(crate) async fn work<T>(&mut self) -> T {
+    pub(crate) async fn run_forever<T>(&mut self) -> T {
         while !self.actor.is_work_over() {
-            if self.actor.is_active(Traffic::Log) {
+            if self.actor.may_send(Traffic::Log) {
                 self.open_handles().await;
                 self.read_locally().await;
                 self.begin_writes();
@@ -133,7 +133,7 @@ impl Embedder {
         let actor = &self.actor;
         let client = &self.client;
         if !self.holds_lock() {
-            self.lock_guard = self.take_lock().await;
+            self.lock_guard = self.try_acquire_lock().await;
         }
         if self.watch.is_none() {
             let from_now = None;
@@ -159,7 +159,7 @@ impl Embedder {
         if !runs_latest_ledger {
             return;
         }
-        let Some(local_node) = actor.node else { return };
+        let Some(local_node) = actor.embedding_node else { return };
         let needs = Needs::Node(node_id(local_node));
         let commit_index = actor.progress().commit_index;
         // Asks for the sum of all deposits. Only a long poll uses the argument.
@@ -174,23 +174,23 @@ impl Embedder {
         let request = TypedClient::query_local(&ledger, commit_index, &query);
         let Ok(reply) = actor.call_needing(needs, request).await else { return };
         // The reference model must give the same reply at the commit index or later. `None` means that it lacks the ledger.
-        actor.claim(When::Since(commit_index), reply, move |reply, state| {
+        actor.check_against_model(When::Since(commit_index), reply, move |reply, state| {
             let model_ledger = &state.accounts.as_ref()?.ledger;
             Some(model_ledger.query(query.clone()) == *reply)
         });
     }
 
     /// Takes the lock without waiting. Reports a failure if the previous process should have released it, but has not.
-    async fn take_lock(&self) -> Option<LockGuard> {
+    async fn try_acquire_lock(&self) -> Option<LockGuard> {
         let actor = &self.actor;
         let previous_shutdown_at_ns = lock_mutex(&self.host_history).shutdown_with_lock_at_ns.take();
         let lease = actor.call(self.client.lease(random_session_lifetime(actor))).await.ok()?;
-        let lock_result = actor.call(lease.with_timeout(Duration::ZERO).lock(&self.name)).await;
+        let lock_result = actor.call(lease.with_timeout(Duration::ZERO).lock(&self.lock_and_key_name)).await;
         if let Some(shutdown_began_ns) = previous_shutdown_at_ns {
             // The release of the lock counts as a call that began with the shutdown.
             let is_still_held = matches!(lock_result, Err(ClientError::NotFree));
-            let failure =
-                is_still_held.then(|| format!("{} has shut down without releasing its lock", self.name));
+            let failure = is_still_held
+                .then(|| format!("{} has shut down without releasing its lock", self.lock_and_key_name));
             actor.report_call(shutdown_began_ns, Needs::Quorum, failure);
         }
         lock_result.ok()
@@ -202,15 +202,15 @@ impl Embedder {
     /// first, and the write would not be in flight yet at a shutdown.
     fn begin_writes(&mut self) {
         let actor = &self.actor;
-        if self.lock_guard.is_some() && actor.is_active(Traffic::Log) {
+        if self.lock_guard.is_some() && actor.may_send(Traffic::Log) {
             let actor = actor.clone();
             let client = self.client.clone();
-            let key = self.name.clone();
+            let key = self.lock_and_key_name.clone();
             self.writes_in_flight
                 .spawn(async move { actor.call_ignoring_result(client.put(key, "running")).await });
         }
         let Some(manager) = &self.partition_manager else { return };
-        if !actor.is_active(Traffic::Records) {
+        if !actor.may_send(Traffic::Records) {
             return;
         }
         let Some((topic, _)) = records::random_partition(actor, manager) else { return };
@@ -252,7 +252,7 @@ impl Embedder {
         // Discards the writes that have finished already.
         while self.writes_in_flight.try_join_next().is_some() {}
         if !self.writes_in_flight.is_empty() {
-            self.actor.hit(Mark::ShutDownUnderLoad);
+            self.actor.record_coverage(Mark::ShutDownUnderLoad);
         }
         let shutdown_began_ns = self.actor.progress().now_ns;
         let had_lock = self.holds_lock();

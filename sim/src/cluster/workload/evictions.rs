@@ -12,7 +12,7 @@ use rivven_cluster::session::{Release, SessionSelector};
 use tokio::time::{sleep, timeout};
 
 use super::actor::{Actor, Phase};
-use super::tenants::certificate_holder;
+use super::tenants::certificate_identity;
 use crate::cluster::checkers::Needs;
 use crate::cluster::observe::coverage::Mark;
 
@@ -47,10 +47,10 @@ fn ensure_that(condition: bool, expectation: &'static str) -> Result<(), Failure
 }
 
 /// Runs one round after the other, from the end of the faults until the workload stops.
-pub(super) async fn evict(actor: Actor) {
+pub(super) async fn run_eviction_rounds(actor: Actor) {
     let operator = actor.open_client(Caller::Operator);
     let rounds = async {
-        actor.wait_until(actor.shape().faults_until).await;
+        actor.wait_until_ms(actor.shape().faults_until).await;
         // The loop ends only when `until_phase` cancels it.
         for round_number in 0..u64::MAX {
             sleep(actor.random_millis(100, 1000)).await;
@@ -61,14 +61,19 @@ pub(super) async fn evict(actor: Actor) {
                 continue;
             }
             let certificate_number = 0;
-            let identity = certificate_holder(&format!("holder-{round_number}.client"), certificate_number);
+            let identity = certificate_identity(&format!("holder-{round_number}.client"), certificate_number);
             let started_at_ns = actor.progress().now_ns;
             let client = actor.open_client_as(identity);
             let loss_timeout = GUARD_WATCH_DELAY_MAX + actor.call_timeout();
-            let round = Round { operator: &operator, client, principal: identity.principal, loss_timeout };
+            let round = Round {
+                operator: &operator,
+                holder_client: client,
+                principal: identity.principal,
+                loss_timeout,
+            };
             let failure = match round.run(method).await {
                 Ok(()) => {
-                    actor.hit(Mark::HolderEvicted);
+                    actor.record_coverage(Mark::HolderEvicted);
                     None
                 }
                 Err(failure) => Some(format!("in an eviction by {method:?}, {failure}")),
@@ -83,7 +88,7 @@ pub(super) async fn evict(actor: Actor) {
 struct Round<'a> {
     operator: &'a Client,
     /// The client of the lock holder.
-    client: Client,
+    holder_client: Client,
     /// Name of the holder, and of its lock.
     principal: Principal,
     /// Time within which the holder must learn that it has lost the lock.
@@ -92,7 +97,7 @@ struct Round<'a> {
 
 impl Round<'_> {
     async fn run(&self, method: EvictionMethod) -> Result<(), Failure> {
-        let Round { operator, ref client, principal, loss_timeout } = *self;
+        let Round { operator, holder_client: ref client, principal, loss_timeout } = *self;
         let lock_name = principal.to_string();
         let selector = SessionSelector::Of(principal);
         let grants = vec![Grant::exact(Access::Write, Resource::Lock, &lock_name)];
@@ -164,6 +169,6 @@ impl Round<'_> {
 
 impl Drop for Round<'_> {
     fn drop(&mut self) {
-        self.client.close();
+        self.holder_client.close();
     }
 }

@@ -24,7 +24,7 @@ use super::actor::{Actor, Phase, WorkloadEvent, random_session_lifetime};
 use super::records::{open_manager, report_records};
 use crate::cluster::app::formats::{GROUP_NAME, KEY_PREFIX};
 use crate::cluster::app::names::FIRST_TOPIC;
-use crate::cluster::checkers::{GroupReport, Needs, Processed};
+use crate::cluster::checkers::{GroupReport, Needs, ProcessingOutcome};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
 use crate::kit::runtime::choice::pick;
@@ -99,7 +99,7 @@ struct ProcessedBatch {
 
 /// The settings and the external database that all members of a run share.
 #[derive(Clone)]
-pub(super) struct Plan {
+pub(super) struct GroupWorkload {
     guarantee: Guarantee,
     /// Whether a group without a position starts at the latest offset, instead of the earliest.
     begins_at_end: bool,
@@ -108,32 +108,30 @@ pub(super) struct Plan {
     database: ExternalDatabase,
 }
 
-impl Plan {
-    pub(super) fn draw(rng: &mut Stream) -> Plan {
+impl GroupWorkload {
+    pub(super) fn draw(rng: &mut Stream) -> GroupWorkload {
         let guarantees =
             [Guarantee::AtLeastOnce, Guarantee::AtMostOnce, Guarantee::ExactlyOnce, Guarantee::ExternalStore];
         let guarantee = *pick(rng, &guarantees);
         let begins_at_end = rng.chance(1, 3);
         let starts_late = rng.chance(1, 4);
-        Plan { guarantee, begins_at_end, starts_late, database: ExternalDatabase::default() }
+        GroupWorkload { guarantee, begins_at_end, starts_late, database: ExternalDatabase::default() }
     }
 
     /// Returns the program of a member. It starts again after each crash.
-    pub(super) fn program(self, actor: Actor) -> BoxFuture<()> {
+    pub(super) fn member_program(self, actor: Actor) -> BoxFuture<()> {
         Box::pin(async move {
-            actor.report(WorkloadEvent::Delivered(GroupReport::Configured {
-                begins_at_end: self.begins_at_end,
-            }));
+            actor.report(WorkloadEvent::Group(GroupReport::Configured { begins_at_end: self.begins_at_end }));
             // A group that begins at the end would skip the backlog.
             if self.starts_late && !self.begins_at_end {
                 let middle_of_faults_ms = actor.shape().faults_until / 2;
-                actor.wait_until(middle_of_faults_ms).await;
+                actor.wait_until_ms(middle_of_faults_ms).await;
             }
             while actor.phase() < Phase::Drained {
                 let restart_delay_ms_max = if actor.is_work_over() { 300 } else { 1500 };
                 sleep(actor.random_millis(100, restart_delay_ms_max)).await;
                 actor.wait_while_idle(GROUP_TRAFFIC).await;
-                let client = actor.start_program();
+                let client = actor.start_with_new_client();
                 let give_up_phase = Phase::Drained;
                 if let Some(manager) = open_manager(&actor, &client, give_up_phase).await {
                     self.participate(&actor, &client, manager).await;
@@ -165,7 +163,7 @@ impl Plan {
         options.with_positions(move |partition_number, fencing_token| {
             let stored_position = database.update(partition_number, fencing_token, None);
             if matches!(stored_position, Ok(Some(_))) {
-                actor.hit(Mark::PositionSupplied);
+                actor.record_coverage(Mark::PositionSupplied);
             }
             core::future::ready(stored_position)
         })
@@ -183,15 +181,15 @@ impl Plan {
         let Ok(mut member) = actor.call_needing(group_needs(), join_request).await else { return };
         let mut last_batch: Option<ProcessedBatch> = None;
         // The member leaves for an idle period, but stays after the work is over to drain the backlog.
-        while actor.is_active(GROUP_TRAFFIC) || actor.is_work_over() {
+        while actor.may_send(GROUP_TRAFFIC) || actor.is_work_over() {
             // The next call marks the last batch as processed. A report makes the checkers expect the commit of that batch, so
             // the member reports only if it has stayed well within the revocation timeout.
             if let Some(ProcessedBatch { received_at, position }) = last_batch.take()
                 && received_at.elapsed() < REVOCATION_TIMEOUT / 8
                 && self.guarantee == Guarantee::AtLeastOnce
             {
-                let last_raft_index = actor.progress().last_index;
-                actor.report(WorkloadEvent::Delivered(GroupReport::Finished {
+                let last_raft_index = actor.progress().highest_log_index;
+                actor.report(WorkloadEvent::Group(GroupReport::Finished {
                     member: member_name.clone(),
                     position,
                     at: last_raft_index,
@@ -225,7 +223,7 @@ impl Plan {
             member.finish_before(batch.position.offset());
         }
         if actor.call(member.close()).await.is_ok() {
-            actor.hit(Mark::GroupLeft);
+            actor.record_coverage(Mark::GroupLeft);
         }
     }
 
@@ -254,22 +252,23 @@ impl Plan {
         let end_offset = batch.records.last()?.offset.next();
         // The position from which the record at `end_offset` is read next.
         let position = batch.position.before(end_offset);
-        let processing_outcome = match self.commit(actor, member, &batch, end_offset, is_partial).await {
-            Ok(processing_outcome) => processing_outcome,
-            Err(GroupFailure::Client(ClientError::Unknown(_) | ClientError::SessionExpired)) => {
-                Processed::CommitUnknown
-            }
-            Err(_) => {
-                actor.hit(Mark::GroupCommitRejected);
-                return None;
-            }
-        };
+        let processing_outcome =
+            match self.store_position(actor, member, &batch, end_offset, is_partial).await {
+                Ok(processing_outcome) => processing_outcome,
+                Err(GroupFailure::Client(ClientError::Unknown(_) | ClientError::SessionExpired)) => {
+                    ProcessingOutcome::CommitUnknown
+                }
+                Err(_) => {
+                    actor.record_coverage(Mark::GroupCommitRejected);
+                    return None;
+                }
+            };
         if batch.records.len() < received_count {
-            actor.hit(Mark::PartFinished);
+            actor.record_coverage(Mark::PartFinished);
         }
         let values = batch.records.into_iter().map(|consumed| consumed.record.value).collect();
-        actor.report(WorkloadEvent::Delivered(GroupReport::ProcessedValues(values)));
-        actor.report(WorkloadEvent::Delivered(GroupReport::Processed {
+        actor.report(WorkloadEvent::Group(GroupReport::ProcessedValues(values)));
+        actor.report(WorkloadEvent::Group(GroupReport::Processed {
             partition,
             offsets: first_offset..end_offset,
             guarantee: processing_outcome,
@@ -280,14 +279,14 @@ impl Plan {
     /// Stores the position after the records of a batch that lie before `end_offset`, in the way that the guarantee demands.
     ///
     /// With `is_partial`, it uses the methods that take an offset, even if `end_offset` is the end of the received batch.
-    async fn commit(
+    async fn store_position(
         &self,
         actor: &Actor,
         member: &mut GroupConsumer,
         batch: &GroupRecords,
         end_offset: Offset,
         is_partial: bool,
-    ) -> Result<Processed, GroupFailure> {
+    ) -> Result<ProcessingOutcome, GroupFailure> {
         let partition = batch.position.partition();
         let result_transaction = Transaction::new()
             .then(Operation::put(format!("{KEY_PREFIX}result"), format!("{partition} {end_offset}")));
@@ -296,7 +295,7 @@ impl Plan {
                 if is_partial {
                     member.finish_before(end_offset);
                 }
-                return Ok(Processed::AtLeastOnce);
+                return Ok(ProcessingOutcome::AtLeastOnce);
             }
             Guarantee::AtMostOnce if is_partial => {
                 actor.call(member.commit_before(end_offset, Transaction::new())).await?;
@@ -316,7 +315,7 @@ impl Plan {
                 }
             }
         }
-        Ok(Processed::Once)
+        Ok(ProcessingOutcome::Once)
     }
 
     /// Acts as an operator: rewinds the group if the guarantee allows duplicates, and otherwise evicts its members.

@@ -34,7 +34,7 @@ pub(super) async fn fill_disks(actor: Actor, is_growth_undeclared: bool) {
     let client = actor.open_client(Caller::Client);
     while actor.phase() == Phase::Faults {
         if write_hits_full_disk(&actor, &client, command).await {
-            actor.hit(Mark::DatabaseFull);
+            actor.record_coverage(Mark::DatabaseFull);
             actor.sleep_random_millis(300, 1500).await;
             // All hoarders see the full disk, and on average one of them deletes the data.
             if actor.one_in(HOARDER_COUNT) {

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::actor::{Actor, Phase, WorkloadEvent};
 use super::admin::draw_reassignment;
-use super::procedures::address_of;
+use super::procedures::initial_address_of;
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::world::identities::node_id;
 use crate::kit::faults::{Fault, Window};
@@ -28,7 +28,7 @@ const ADD_JOINER_TIMEOUT_MS: u64 = 1000;
 /// The removal of several voters is retried until the cluster has settled. It is refused while they have the last copy
 /// of a partition, which a rebalance may yet move.
 pub(super) async fn request_operation(actor: Actor, window: Window) {
-    actor.wait_until(window.begins).await;
+    actor.wait_until_ms(window.begins).await;
     if let Fault::JointRemoval { nodes } = &window.fault {
         actor.report(WorkloadEvent::RemovalRequested(nodes.clone()));
         let no_deadline = None;
@@ -62,12 +62,13 @@ pub(super) async fn add_joiner(actor: Actor) {
     // Hosts are numbered from 1, and the joining nodes have the highest numbers.
     let host = shape.nodes;
     let first_start_ms = shape.first_start_at(host);
-    let address = address_of(host);
+    let address = initial_address_of(host);
     // The first request may come before or just after that start.
     sleep(actor.random_millis(first_start_ms / 2, first_start_ms + 200)).await;
     while actor.now_ms() < first_start_ms + ADD_JOINER_TIMEOUT_MS {
-        if client.add_member(node_id(host), address.clone(), shape.votes(host)).await.is_ok() {
-            actor.hit(Mark::AddedByHand);
+        if client.add_member(node_id(host), address.clone(), shape.is_configured_as_voter(host)).await.is_ok()
+        {
+            actor.record_coverage(Mark::AddedByHand);
             return;
         }
         sleep(RETRY_INTERVAL).await;
@@ -78,7 +79,7 @@ pub(super) async fn add_joiner(actor: Actor) {
 pub(super) async fn raise_feature_level(actor: Actor) {
     let client = actor.open_client(Caller::Operator);
     // Wait for the start of the upgrade, and for the rollback. `downgrade_at` is 0 in a run without a rollback.
-    actor.wait_until(actor.shape().upgrade_at.max(actor.shape().downgrade_at)).await;
+    actor.wait_until_ms(actor.shape().upgrade_at.max(actor.shape().downgrade_at)).await;
     while actor.phase() == Phase::Faults {
         let Ok((_, metadata)) = client.metadata().await else { return };
         let command = Command::SetFeatureLevel { from: metadata.feature_level(), to: FEATURE_LEVEL };
@@ -92,7 +93,7 @@ pub(super) async fn raise_feature_level(actor: Actor) {
 /// Starts or cancels a random reassignment, and then pauses.
 async fn reassign(actor: &Actor, client: &Client, window: &Window) {
     if let Ok((_, metadata)) = client.metadata().await
-        && let Some(command) = actor.draw(|rng| draw_reassignment(&metadata, rng))
+        && let Some(command) = actor.with_rng(|rng| draw_reassignment(&metadata, rng))
         && let Ok(receipt) = client.propose_metadata(command).await
         && receipt.answer == Ok(Outcome::Changed)
     {

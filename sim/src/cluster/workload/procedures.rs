@@ -16,7 +16,7 @@ use rivven_cluster::{Client, ClientError};
 use tokio::time::sleep;
 
 use super::actor::{Actor, HostCommand, Phase, WorkloadEvent};
-use super::admin::create_unreplicated_topic;
+use super::admin::unreplicated_topic_command;
 use super::records::open_manager;
 use crate::cluster::checkers::{Exemption, Rule};
 use crate::cluster::observe::coverage::Mark;
@@ -56,7 +56,7 @@ pub(super) async fn run_procedures(actor: Actor, procedures: Vec<Window>) {
     let expected_member_count = to_usize(actor.shape().nodes);
     let mut operator = Operator { client: actor.open_client(Caller::Operator), actor, expected_member_count };
     for procedure in procedures {
-        operator.actor.wait_until(procedure.begins).await;
+        operator.actor.wait_until_ms(procedure.begins).await;
         match &procedure.fault {
             Fault::RollingRestart => operator.rolling_restart().await,
             Fault::RollingUpgrade => operator.rolling_upgrade().await,
@@ -67,7 +67,7 @@ pub(super) async fn run_procedures(actor: Actor, procedures: Vec<Window>) {
         }
         operator.actor.report_effect(&procedure);
     }
-    operator.actor.set_operator_goal(None);
+    operator.actor.set_operator_awaited_condition(None);
 }
 
 /// Begins and cancels joins before and after a loss of data, so that the lost log entries have assigned node IDs.
@@ -76,7 +76,7 @@ pub(super) async fn enroll_around_data_loss(actor: Actor, data_loss: Window) {
     let operator = Operator { client: actor.open_client(Caller::Operator), actor, expected_member_count };
     let Operator { actor, client, .. } = &operator;
     let lead_time_ms = 2000;
-    actor.wait_until(data_loss.begins.saturating_sub(lead_time_ms)).await;
+    actor.wait_until_ms(data_loss.begins.saturating_sub(lead_time_ms)).await;
     // A token must not take the ID of a host that has not joined yet.
     let Ok(members) = client.members().await else { return };
     if members.members.len() != expected_member_count {
@@ -94,8 +94,8 @@ pub(super) async fn enroll_around_data_loss(actor: Actor, data_loss: Window) {
 }
 
 /// Returns the address that the node of a host advertises at the start of a run.
-pub(super) fn address_of(host: u64) -> PeerName {
-    Names::default().advertised_by(host).name()
+pub(super) fn initial_address_of(host: u64) -> PeerName {
+    Names::default().address_advertised_by(host).to_peer_name()
 }
 
 /// Returns the host number and the node ID of each member that has an address.
@@ -103,7 +103,7 @@ fn hosts_and_nodes_of(members: &Members) -> Vec<(u64, NodeId)> {
     let mut hosts_and_nodes = Vec::new();
     for member in &members.members {
         if let Some(address) = &member.address {
-            let host = Address::of(address).node;
+            let host = Address::of(address).host;
             hosts_and_nodes.push((host, member.node));
         }
     }
@@ -121,11 +121,13 @@ impl Operator {
         goal: &str,
         attempt: impl Fn() -> F,
     ) -> T {
-        self.actor.set_operator_goal(Some(goal.to_owned()));
+        self.actor.set_operator_awaited_condition(Some(goal.to_owned()));
         loop {
             match attempt().await {
                 Ok(output) => return output,
-                Err(obstacle) => self.actor.set_operator_goal(Some(format!("{goal}: {obstacle}"))),
+                Err(obstacle) => {
+                    self.actor.set_operator_awaited_condition(Some(format!("{goal}: {obstacle}")))
+                }
             }
             sleep(RETRY_INTERVAL).await;
         }
@@ -140,7 +142,7 @@ impl Operator {
     }
 
     async fn check_ready(&self, host: u64) -> Result<(), String> {
-        let health = self.client.health(&address_of(host)).await.map_err(error_text)?;
+        let health = self.client.health(&initial_address_of(host)).await.map_err(error_text)?;
         let health = health.ok_or("it has no health check")?;
         health.ready.map_err(|reason| format!("host {host}: {reason}"))
     }
@@ -181,7 +183,7 @@ impl Operator {
     /// Manual: Operating, "Restart a node". Also checks that a client fails over if it was given only the stopped node.
     async fn rolling_restart(&self) {
         for (host, node) in self.wait_all_ready().await {
-            let client = self.actor.open_client_at(address_of(host));
+            let client = self.actor.open_client_at(initial_address_of(host));
             // A client discovers the other members after its first query, which is skipped while faults occur.
             let has_discovered_members =
                 self.actor.phase() >= Phase::Quorum && client.metadata().await.is_ok();
@@ -247,10 +249,11 @@ impl Operator {
 
     /// Does what the command `join` does on a host, while the command `token sign` keeps signing with the CA key.
     async fn enroll(&self, token: &JoinToken, host: u64, timeout: Duration) -> Result<Welcome, JoinError> {
-        let peer_addresses = (1..=self.actor.shape().nodes).filter(|other| *other != host).map(address_of);
+        let peer_addresses =
+            (1..=self.actor.shape().nodes).filter(|other| *other != host).map(initial_address_of);
         // The token has quotes and a line break, as if it were pasted from a terminal.
         let pasted_token = format!("'{token}'\n").parse().expect("a token survives its text");
-        let mut config = JoinConfig::new(pasted_token, peer_addresses.collect(), address_of(host));
+        let mut config = JoinConfig::new(pasted_token, peer_addresses.collect(), initial_address_of(host));
         config.timeout = timeout;
         let linearization_window = self.actor.linearization_window();
         let signing_loop = async {
@@ -267,15 +270,19 @@ impl Operator {
             () = signing_loop => unreachable!("it never ends"),
         };
         self.actor.report(WorkloadEvent::Enrolled(welcome.node));
-        self.actor.claim(linearization_window, (token.id(), welcome.node), |(token_id, node), state| {
-            Some(
-                state
-                    .tokens
-                    .as_ref()?
-                    .token(token_id)
-                    .is_some_and(|token| token.admitted.contains(&node.value())),
-            )
-        });
+        self.actor.check_against_model(
+            linearization_window,
+            (token.id(), welcome.node),
+            |(token_id, node), state| {
+                Some(
+                    state
+                        .join_tokens
+                        .as_ref()?
+                        .token_by_public_id(token_id)
+                        .is_some_and(|token| token.admitted.contains(&node.value())),
+                )
+            },
+        );
         Ok(welcome)
     }
 
@@ -323,7 +330,7 @@ impl Operator {
             Ok(welcome) => {
                 self.report_violation(format!("a token that is {reason} has admitted node {}", welcome.node))
             }
-            Err(JoinError::Refused(_)) => self.actor.hit(Mark::TokenRefused),
+            Err(JoinError::Refused(_)) => self.actor.record_coverage(Mark::TokenRefused),
             Err(_) => {}
         }
     }
@@ -372,7 +379,7 @@ impl Operator {
         if !self.actor.shape().has_partitions() {
             return false;
         }
-        let command = create_unreplicated_topic(SCRATCH_TOPIC, vec![vec![node]]);
+        let command = unreplicated_topic_command(SCRATCH_TOPIC, vec![vec![node]]);
         self.actor.call_ignoring_result(self.client.propose_metadata(command)).await;
         true
     }
@@ -503,9 +510,9 @@ impl Operator {
         };
         // The certificate of the removed node must no longer give access.
         let entries_max = 1;
-        match own_client.entries(&address_of(leader_host), LogIndex::new(1), entries_max).await {
+        match own_client.entries(&initial_address_of(leader_host), LogIndex::new(1), entries_max).await {
             Ok(_) => self.report_violation(format!("node {node} can read the log after its removal")),
-            Err(ClientError::Rejected(_)) => self.actor.hit(Mark::RemovedNodeRefused),
+            Err(ClientError::Rejected(_)) => self.actor.record_coverage(Mark::RemovedNodeRefused),
             Err(_) => {}
         }
     }

@@ -28,7 +28,7 @@ pub(crate) struct Programs {
 
 impl Programs {
     /// Selects the programs of a scenario. Those that need the key-value store run only if the application has it.
-    pub(crate) fn of(
+    pub(crate) fn select(
         scenario: &Scenario,
         app: &impl Application,
         world: &WorldHandle,
@@ -48,7 +48,8 @@ impl Programs {
         }
         let has_key_value_store = app.coordinates();
         if has_key_value_store {
-            let coordination_workload = coordination::Plan::draw(&mut seed.stream("coordination", 0));
+            let coordination_workload =
+                coordination::CoordinationWorkload::draw(&mut seed.stream("coordination", 0));
             for number in 0..shape.coordinators {
                 programs.push(coordination_workload.program(
                     new_restricted_actor(),
@@ -56,9 +57,9 @@ impl Programs {
                     app.is_built_in(),
                 ));
             }
-            let group_workload = group::Plan::draw(&mut seed.stream("group", 0));
+            let group_workload = group::GroupWorkload::draw(&mut seed.stream("group", 0));
             for _ in 0..shape.group_members {
-                programs.push(group_workload.clone().program(new_restricted_actor()));
+                programs.push(group_workload.clone().member_program(new_restricted_actor()));
             }
         }
         programs.extend(fault_programs(scenario, has_key_value_store, new_actor));
@@ -91,7 +92,7 @@ impl Programs {
         }
         // The embedder is an application that embeds the client, and is shut down under load.
         if shape.has_embedder && scenario.world == WorldKind::Pure && has_key_value_store {
-            programs.push(Box::pin(embedder::redeploy(new_actor())));
+            programs.push(Box::pin(embedder::run_successive_processes(new_actor())));
         }
         Programs { futures: programs }
     }
@@ -130,9 +131,9 @@ fn fault_programs(
         if window.fault.kind().is_operator_request() {
             programs.push(Box::pin(operator::request_operation(new_actor(), window)));
         } else if window.fault == Fault::UnreadableState && has_key_value_store {
-            programs.push(Box::pin(coordination::garble_state(new_actor(), window)));
+            programs.push(Box::pin(coordination::make_snapshots_undecodable(new_actor(), window)));
         } else if matches!(window.fault, Fault::Divergence { .. }) && has_key_value_store {
-            programs.push(Box::pin(coordination::probe_results(new_actor(), window)));
+            programs.push(Box::pin(coordination::send_divergent_commands(new_actor(), window)));
         } else if matches!(window.fault, Fault::Recovery { .. } | Fault::Restore { .. })
             && can_use_join_tokens
         {
@@ -153,7 +154,7 @@ fn access_programs(scenario: &Scenario, new_actor: impl Fn() -> Actor) -> Vec<Bo
     }
     let calls_must_succeed = scenario.shape.trial.is_some();
     if scenario.shape.suspends_access && calls_must_succeed {
-        programs.push(Box::pin(evictions::evict(new_actor())));
+        programs.push(Box::pin(evictions::run_eviction_rounds(new_actor())));
     }
     programs
 }

@@ -230,7 +230,7 @@ pub(super) async fn send(
                 let batch = OpaqueBatch::new(OPAQUE_FORMAT, record_count, records::encode(&[record]));
                 let result = producer.send_batch(partition_number, batch).await;
                 if result.is_ok() {
-                    actor.hit(Mark::OpaqueWritten);
+                    actor.record_coverage(Mark::OpaqueWritten);
                 }
                 result
             }
@@ -267,7 +267,7 @@ pub(super) async fn send(
                 return Some((written.partition, offset));
             }
             // Without `Acks::All`, an acknowledged record may still be lost.
-            Some(_) | None => actor.hit(Mark::WrittenWithoutAll),
+            Some(_) | None => actor.record_coverage(Mark::WrittenWithoutAll),
         },
         // The record may or may not have been written.
         Err(ProduceFailure::Unknown(_) | ProduceFailure::Ended) => {}

@@ -35,7 +35,7 @@ pub(super) async fn restrict_programs(actor: Actor) {
             if is_suspended {
                 actor.report(WorkloadEvent::SuspensionBegins);
                 if actor.call(suspend_access(&actor, &operator)).await.is_ok() {
-                    actor.hit(Mark::AccessSuspended);
+                    actor.record_coverage(Mark::AccessSuspended);
                 }
                 sleep(actor.random_millis(1, 2500)).await;
             }
@@ -111,8 +111,8 @@ pub(super) async fn report_certificate_lapse(actor: Actor) {
     let Some(lapse_seconds) = actor.shape().certificate_lapse() else { return };
     let start_ms = lapse_seconds.start * 1000;
     let end_ms = lapse_seconds.end * 1000;
-    actor.until_phase(Phase::Settled, actor.wait_until(start_ms)).await;
+    actor.until_phase(Phase::Settled, actor.wait_until_ms(start_ms)).await;
     actor.report(WorkloadEvent::SuspensionBegins);
-    actor.until_phase(Phase::Settled, actor.wait_until(end_ms)).await;
+    actor.until_phase(Phase::Settled, actor.wait_until_ms(end_ms)).await;
     actor.report(WorkloadEvent::SuspensionEnds);
 }

@@ -29,7 +29,7 @@ use crate::cluster::app::Application;
 use crate::cluster::app::names::{PROGRAMS_CLIENT_NAME, TENANT_KEYS};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::conditions::Traffic;
-use crate::cluster::world::identities::{Holder, credentials};
+use crate::cluster::world::identities::{CertificateHolder, credentials};
 
 /// Index of the cluster's first CA, as opposed to the one that replaces it in a rotation.
 const FIRST_AUTHORITY: usize = 0;
@@ -39,21 +39,21 @@ const REQUESTS_PER_ROUND: u32 = 8;
 const FIRST_BARRIER_KEY: &str = TENANT_KEYS[3].key;
 
 /// Returns the holder of a certificate for a name. `certificate_number` tells apart several with the same name.
-pub(super) fn certificate_holder(name: &str, certificate_number: u64) -> Holder {
-    Holder { principal: name.parse().expect("a valid name"), certificate: certificate_number }
+pub(super) fn certificate_identity(name: &str, certificate_number: u64) -> CertificateHolder {
+    CertificateHolder { principal: name.parse().expect("a valid name"), certificate: certificate_number }
 }
 
 /// Returns the holder of the client certificate that the ordinary workloads share.
-pub(super) fn program_identity() -> Holder {
-    certificate_holder(&format!("{PROGRAMS_CLIENT_NAME}.client"), 0)
+pub(super) fn program_identity() -> CertificateHolder {
+    certificate_identity(&format!("{PROGRAMS_CLIENT_NAME}.client"), 0)
 }
 
 /// Returns the tenants. Two of them share a name.
-fn tenants() -> [Holder; 3] {
+fn tenants() -> [CertificateHolder; 3] {
     [
-        certificate_holder("shop.client", 0),
-        certificate_holder("shop.client", 1),
-        certificate_holder("guest.client", 0),
+        certificate_identity("shop.client", 0),
+        certificate_identity("shop.client", 1),
+        certificate_identity("guest.client", 0),
     ]
 }
 
@@ -102,7 +102,7 @@ async fn keep_changing_policy(actor: Actor) {
             }
         };
         if let Some(Ok(())) = actor.until_phase(Phase::WorkOver, change).await {
-            actor.hit(Mark::PolicyChanged);
+            actor.record_coverage(Mark::PolicyChanged);
         }
         actor.sleep_random_millis(10, 400).await;
         actor.wait_while_idle(Traffic::Log).await;
@@ -151,7 +151,7 @@ async fn act_as_removed_nodes(actor: Actor) {
         if let Some(Ok(Reply::Rejected(Rejection::Denied(_)))) =
             actor.until_phase(Phase::WorkOver, removed_client.request(&address, request)).await
         {
-            actor.hit(Mark::RemovedNodeDenied);
+            actor.record_coverage(Mark::RemovedNodeDenied);
         }
         removed_client.close();
     }
@@ -171,7 +171,7 @@ struct Tenant {
 }
 
 impl Tenant {
-    fn new(actor: Actor, holder: Holder) -> Tenant {
+    fn new(actor: Actor, holder: CertificateHolder) -> Tenant {
         let unrestricted_client = actor.open_client(Caller::Client);
         let other_tenant = tenants()
             .into_iter()
@@ -203,7 +203,7 @@ impl Tenant {
                 let reply =
                     actor.until_phase(Phase::WorkOver, self.send_random_request(address)).await.flatten();
                 if matches!(reply, Some(Reply::Rejected(Rejection::Denied(_)))) {
-                    actor.hit(Mark::PermissionDenied);
+                    actor.record_coverage(Mark::PermissionDenied);
                 }
                 actor.sleep_random_millis(1, 80).await;
             }
@@ -240,7 +240,7 @@ impl Tenant {
     async fn open_session(&mut self, address: &PeerName) -> Option<Reply> {
         let open_request = Request::Propose(Proposal::Open { lifetime: Duration::from_secs(3) });
         let has_access_control = self.actor.has_access_control();
-        let guessed_session = self.actor.progress().last_index.next();
+        let guessed_session = self.actor.progress().highest_log_index.next();
         let foreign_renewal = async {
             if has_access_control {
                 // The checker judges the reply.

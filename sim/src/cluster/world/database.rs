@@ -11,7 +11,7 @@ use rivven_cluster::time::WallSeconds;
 
 use super::disk::{DatabaseDisk, DatabaseImage, NodeDisk};
 use crate::cluster::app::Application;
-use crate::cluster::checkers::databases::Contents;
+use crate::cluster::checkers::databases::DatabaseContents;
 use crate::cluster::storage::block_device::{CrashMode, Device, DiskFaults};
 use crate::cluster::storage::offline::{OfflineBackup, SurvivorState, power_loss_rng};
 
@@ -37,10 +37,10 @@ impl DatabaseDisk {
         if open_result.as_ref().is_ok_and(|machine| machine.stored().is_some()) {
             self.has_database = true;
         }
-        self.settle();
+        self.complete_pending_operations();
         // Discard a database that was only partly created.
         if open_result.is_err() && is_new {
-            self.replace(DatabaseImage::default());
+            self.replace_contents(DatabaseImage::default());
         }
         open_result
     }
@@ -50,16 +50,16 @@ impl DatabaseDisk {
         let block_faults = self.device.disk_faults();
         let file_faults = self.device.files().disk_faults();
         let active_faults = block_faults.or(file_faults);
-        self.may_fail = active_faults.causes_errors();
+        self.has_excusing_fault = active_faults.causes_errors();
     }
 
     /// Completes all writes and syncs. Call this before a node learns that any of them has returned.
-    pub(super) fn settle(&self) {
+    pub(super) fn complete_pending_operations(&self) {
         self.device.settle();
     }
 
     /// Simulates a crash of the kind `crash_mode`, which may lose unsynced writes.
-    pub(super) fn cut(&self, crash_mode: CrashMode, rng: &mut Stream) {
+    pub(super) fn crash(&self, crash_mode: CrashMode, rng: &mut Stream) {
         if self.has_database {
             self.device.cut(crash_mode, rng);
         }
@@ -67,7 +67,7 @@ impl DatabaseDisk {
 
     /// Sets the active faults, except for misdirected writes: only the database engine could detect those, not the node.
     pub(super) fn set_faults(&mut self, faults: DiskFaults) {
-        self.may_fail |= faults.causes_errors();
+        self.has_excusing_fault |= faults.causes_errors();
         self.device.set_disk_faults(DiskFaults { misdirects_by: None, ..faults });
     }
 
@@ -75,7 +75,7 @@ impl DatabaseDisk {
     ///
     /// The database must have a complete state from now on, if it has not failed and has space for a copy during the next restore.
     pub(super) fn on_restored(&mut self, database: &Stored) {
-        self.settle();
+        self.complete_pending_operations();
         self.must_have_state |= database.can_keep_state();
     }
 
@@ -85,7 +85,7 @@ impl DatabaseDisk {
     }
 
     /// Replaces the contents by an image.
-    pub(super) fn replace(&mut self, image: DatabaseImage) {
+    pub(super) fn replace_contents(&mut self, image: DatabaseImage) {
         self.device.replace(image.blocks);
         self.device.replace_files(image.files);
         self.must_have_state = false;
@@ -108,9 +108,9 @@ impl NodeDisk {
     ) -> Result<T, BackupError> {
         let mut machine = self.database.open(app, release).map_err(DatabaseError::Failed)?;
         let result = command(self, &mut machine);
-        self.database.settle();
+        self.database.complete_pending_operations();
         // All unsynced writes are lost.
-        self.database.cut(CrashMode::Lost, &mut power_loss_rng());
+        self.database.crash(CrashMode::Lost, &mut power_loss_rng());
         match result {
             // A binary that was rolled back refuses the data of a later release. The operator then tries the next release.
             Err(BackupError::NeedsDatabase | BackupError::Unloadable(_))
@@ -147,7 +147,11 @@ impl NodeDisk {
 
     /// Returns whether the node is expected to survive a forced recovery as the only member. It is, unless its database has
     /// not received a state yet.
-    pub(super) fn can_continue_alone(&mut self, binary: Binary<'_, impl Application>, owner: &Owner) -> bool {
+    pub(super) fn can_survive_recovery(
+        &mut self,
+        binary: Binary<'_, impl Application>,
+        owner: &Owner,
+    ) -> bool {
         if !self.database.has_database {
             return true;
         }
@@ -160,11 +164,11 @@ impl NodeDisk {
     /// Returns the contents of the database if replaying the log of the `survivor` does not lead to them.
     ///
     /// The survivor is the node that a forced recovery or a restore leaves as the only member.
-    pub(super) fn rows_not_from_log(
+    pub(super) fn contents_not_from_log(
         &mut self,
         binary: Binary<'_, impl Application>,
         survivor: &SurvivorState,
-    ) -> Result<Option<Contents>, BackupError> {
+    ) -> Result<Option<DatabaseContents>, BackupError> {
         if !self.database.has_database || !survivor.durable.refers_to_database() {
             return Ok(None);
         }
@@ -177,7 +181,7 @@ impl NodeDisk {
             verify_database(&survivor.durable, machine)?;
             let differs_from_log =
                 machine.stored().is_some_and(|database| !database.follows_log(last_log_position.index));
-            Ok(if differs_from_log { Contents::of(machine) } else { None })
+            Ok(if differs_from_log { DatabaseContents::of(machine) } else { None })
         })
     }
 

@@ -37,19 +37,20 @@ impl Decay {
         hits_header: bool,
     ) -> Option<Decay> {
         let spared_segment_count = 1;
-        let (segment, payload_offset) = folder.locate(&batch.records, spared_segment_count)?;
+        let (segment, payload_offset) = folder.locate_in_log(&batch.records, spared_segment_count)?;
         if !hits_header {
-            let location = SegmentOffset { segment, offset: payload_offset + batch.records.len() / 2 };
+            let location =
+                SegmentOffset { file_name: segment, byte_offset: payload_offset + batch.records.len() / 2 };
             let lost_batches = vec![BatchId { partition, first_offset: batch.first }];
             return Some(Decay { location, hits_header, lost_batches });
         }
         // A damaged header loses all batches of its write, and only the store knows which those are. So damage a copy of
         // the store, and scrub the copy.
-        let location = SegmentOffset { segment, offset: payload_offset - CORRUPTED_BYTES };
+        let location = SegmentOffset { file_name: segment, byte_offset: payload_offset - CORRUPTED_BYTES };
         let folder_copy = folder.duplicate();
         let mut store = open_from_checkpoint(&folder_copy, owner).ok()?;
         folder_copy.settle();
-        folder_copy.corrupt(&location.segment, location.offset);
+        folder_copy.corrupt(&location.file_name, location.byte_offset);
         let mut lost_batches = Vec::new();
         while let Ok(UpkeepResult::Scrubbed(scrub)) = store.upkeep(&Upkeep::Scrub) {
             for (damaged_partition, offsets) in &scrub.damaged {
@@ -64,7 +65,7 @@ impl Decay {
 
     /// Does the damage, and records it in the inventory.
     pub(super) fn apply(self, folder: &SimFolder, inventory: &mut Inventory) {
-        folder.corrupt(&self.location.segment, self.location.offset);
+        folder.corrupt(&self.location.file_name, self.location.byte_offset);
         inventory.record_decay(self.lost_batches);
         if self.hits_header {
             inventory.damaged_headers.push(self.location);
@@ -80,7 +81,7 @@ impl Decay {
 pub(super) fn undo_fatal_damage(folder: &SimFolder, inventory: &mut Inventory, owner: &Owner) {
     inventory.snapshots.undo(folder);
     if !inventory.damaged_headers.is_empty() && open_from_checkpoint(&folder.duplicate(), owner).is_err() {
-        for SegmentOffset { segment, offset } in inventory.damaged_headers.drain(..) {
+        for SegmentOffset { file_name: segment, byte_offset: offset } in inventory.damaged_headers.drain(..) {
             // Inverting the same bytes again restores them.
             folder.corrupt(&segment, offset);
         }

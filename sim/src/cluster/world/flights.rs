@@ -36,7 +36,7 @@ impl RecorderSettings {
     }
 
     /// Checks that the recording on `tape` replays, and that it contains no user data if its payloads are hashed.
-    pub(super) fn check(&self, tape: Tape, checkers: &mut Checkers, coverage: &mut Coverage) {
+    pub(super) fn check_recording(&self, tape: Tape, checkers: &mut Checkers, coverage: &mut Coverage) {
         let file: Vec<u8> = tape.into_chunks().flatten().collect();
         let is_in_file =
             |user_data: &&str| file.windows(user_data.len()).any(|window| window == user_data.as_bytes());

@@ -38,27 +38,27 @@ pub(crate) fn authority(index: usize) -> &'static Authority {
 
 /// The holder of a certificate.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(crate) struct Holder {
+pub(crate) struct CertificateHolder {
     pub(crate) principal: Principal,
     /// Sequence number of the certificate among those of this principal, from 0.
     pub(crate) certificate: u64,
 }
 
-impl From<Caller> for Holder {
-    fn from(caller: Caller) -> Holder {
-        Holder { principal: caller.into(), certificate: FIRST_CERTIFICATE }
+impl From<Caller> for CertificateHolder {
+    fn from(caller: Caller) -> CertificateHolder {
+        CertificateHolder { principal: caller.into(), certificate: FIRST_CERTIFICATE }
     }
 }
 
 /// Returns the credentials that an [`authority`] has issued to `holder`. They are cached, so a holder keeps them when it
 /// restarts, as a real one does.
-pub(crate) fn credentials(holder: impl Into<Holder>, authority_index: usize) -> Credentials {
+pub(crate) fn credentials(holder: impl Into<CertificateHolder>, authority_index: usize) -> Credentials {
     /// About 272 years after the Unix epoch, which no run reaches.
     const EXPIRY_SINCE_EPOCH: Duration = Duration::from_secs(1 << 33);
     /// Credentials by holder and index of the authority.
-    static ISSUED: Mutex<SortedMap<(Holder, usize), Credentials>> = Mutex::new(SortedMap::new());
-    let holder: Holder = holder.into();
-    let Holder { principal, certificate: certificate_number } = holder;
+    static ISSUED: Mutex<SortedMap<(CertificateHolder, usize), Credentials>> = Mutex::new(SortedMap::new());
+    let holder: CertificateHolder = holder.into();
+    let CertificateHolder { principal, certificate: certificate_number } = holder;
     let issue = || {
         let issuer = authority(authority_index);
         // The first certificate of a principal without a name states only its role.

@@ -12,7 +12,7 @@ use rivven_cluster::partition::replica::io::Batch;
 use rivven_cluster::sorted_map::SortedMap;
 
 use super::snapshot_damage::SnapshotDamage;
-use crate::cluster::storage::resumed::{check_producers, has_same_extents, with_batches_from_logs};
+use crate::cluster::storage::resumed::{check_producers, has_same_log_summaries, with_batches_from_logs};
 
 /// Identifies a record batch.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
@@ -24,16 +24,16 @@ pub(super) struct BatchId {
 /// A place in a segment file.
 pub(super) struct SegmentOffset {
     /// Name of the file.
-    pub(super) segment: String,
+    pub(super) file_name: String,
     /// Byte offset in the file.
-    pub(super) offset: usize,
+    pub(super) byte_offset: usize,
 }
 
 /// The batches of one store, and the damage that the simulator has done to them.
 #[derive(Default)]
 pub(super) struct Inventory {
     /// The partition logs before the last write, without their records.
-    earlier_logs: Logs<()>,
+    logs_before_last_write: Logs<()>,
     /// The changes of the last write, which a crash may undo.
     last_write_changes: Vec<Change>,
     /// Batches that have decayed, and are not repaired.
@@ -70,7 +70,7 @@ impl Inventory {
             self.clear_damage();
         }
         // `map` copies the logs. Their batches have `()` in place of records.
-        self.earlier_logs = durable.logs.map(|()| ());
+        self.logs_before_last_write = durable.logs.map(|()| ());
         self.last_write_changes = Vec::new();
         // Without a snapshot, the position is index 0.
         self.snapshots.current_position =
@@ -81,7 +81,7 @@ impl Inventory {
     pub(super) fn begin_write(&mut self, write: &WriteBatch) {
         for change in self.last_write_changes.drain(..) {
             // `note` applies a change without storing its records.
-            self.earlier_logs.note(&change);
+            self.logs_before_last_write.note(&change);
         }
         self.last_write_changes.clone_from(&write.logs);
         // `compact` is a snapshot that the node took, and `snapshot` one that replaces its log.
@@ -107,7 +107,7 @@ impl Inventory {
 
     /// Returns the logs with the changes of the last write.
     fn latest_logs(&self) -> Logs<()> {
-        let mut logs = self.earlier_logs.clone();
+        let mut logs = self.logs_before_last_write.clone();
         for change in &self.last_write_changes {
             logs.note(change);
         }
@@ -145,9 +145,11 @@ impl Inventory {
     }
 
     /// Returns the batches that have decayed, and are still in their logs.
-    pub(super) fn lost_batches(&self) -> impl Iterator<Item = BatchId> {
+    pub(super) fn unrepaired_batches(&self) -> impl Iterator<Item = BatchId> {
         let is_in_log = |id: &BatchId| {
-            self.earlier_logs.get(id.partition).is_some_and(|log| log.find(id.first_offset).is_some())
+            self.logs_before_last_write
+                .get(id.partition)
+                .is_some_and(|log| log.find(id.first_offset).is_some())
         };
         self.decayed_batches.iter().copied().filter(is_in_log)
     }
@@ -155,7 +157,7 @@ impl Inventory {
     /// Returns the committed batches that have not decayed.
     pub(super) fn intact_batches(&self) -> BTreeSet<BatchId> {
         let mut intact_batches = BTreeSet::new();
-        for (partition, log) in self.earlier_logs.iter() {
+        for (partition, log) in self.logs_before_last_write.iter() {
             for batch in log.batches() {
                 let id = BatchId { partition, first_offset: batch.first };
                 let is_untrimmed = batch.first >= log.start();
@@ -169,10 +171,10 @@ impl Inventory {
     }
 
     /// Adds the batches of the inventory to the state that a new process has read from its checkpoint, which lists none.
-    pub(super) fn add_batches(&self, checkpoint_state: Durable) -> Durable {
-        let lacks_last_write = has_same_extents(&checkpoint_state, &self.earlier_logs);
+    pub(super) fn fill_in_batches(&self, checkpoint_state: Durable) -> Durable {
+        let lacks_last_write = has_same_log_summaries(&checkpoint_state, &self.logs_before_last_write);
         if lacks_last_write {
-            with_batches_from_logs(checkpoint_state, &self.earlier_logs)
+            with_batches_from_logs(checkpoint_state, &self.logs_before_last_write)
         } else {
             with_batches_from_logs(checkpoint_state, &self.latest_logs())
         }

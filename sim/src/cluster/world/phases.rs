@@ -67,7 +67,7 @@ impl Phases {
     }
 
     /// Records that the result of a background job is delayed. A run that is already overdue does not wait for it.
-    pub(super) fn record_delayed_result(&mut self, shape: &Shape, now: u64, arrives_at: u64) {
+    pub(super) fn record_delayed_job_result(&mut self, shape: &Shape, now: u64, arrives_at: u64) {
         if now < shape.ends {
             self.job_delayed_until = self.job_delayed_until.max(arrives_at);
         }
@@ -94,14 +94,14 @@ impl Phases {
         let recovery_millis_max = planned_shape.recovery_bound_ms();
         let transfer_deadline = planned_shape.faults_until + recovery_millis_max + transfer_millis_max;
         let has_progressed = fetched_bytes > self.fetched_state_bytes;
-        if has_progressed && now < checkers.recovery_period.deadline() && now < transfer_deadline {
+        if has_progressed && now < checkers.recovery_period.deadline_ms() && now < transfer_deadline {
             checkers.extend_recovery(Exemption::QuorumFetches, now);
         }
         self.fetched_state_bytes = fetched_bytes;
     }
 
     /// Ends the present quiet phase if its work is done, by moving its end in `shape`.
-    pub(super) fn advance(
+    pub(super) fn end_quiet_phase_if_done(
         &mut self,
         shape: &mut Shape,
         now: u64,
@@ -109,7 +109,7 @@ impl Phases {
         workload: &WorldHandle,
         checkers: &mut Checkers,
     ) {
-        if let Some(condition) = workload.operator_goal() {
+        if let Some(condition) = workload.operator_awaited_condition() {
             self.is_awaiting_operator = true;
             if now >= shape.quorum_until {
                 checkers
@@ -124,7 +124,7 @@ impl Phases {
             shape.quorum_until = now;
         }
         // If the cluster was disturbed for longer than planned, the phases move.
-        shape.delay_recovery_until(checkers.recovery_period.since_ms);
+        shape.extend_fault_phase_until(checkers.recovery_period.disturbed_until_ms);
         let has_faulty_minority = now < shape.quorum_until;
         let phase_start = if has_faulty_minority { shape.faults_until } else { shape.quorum_until };
         // If nothing is committed after the initial snapshot (`BIRTH`), the cluster has not formed. The minority is then
@@ -156,7 +156,7 @@ impl Phases {
         checkers: &mut Checkers,
     ) -> Result<(), Obstacle> {
         let must_drain = !self.is_drained && shape.group_members > 0;
-        let backlog = checkers.group_backlog(remaining_nodes);
+        let backlog = checkers.describe_group_backlog(remaining_nodes);
         let is_draining = must_drain && backlog.is_some();
         self.is_drained = !is_draining;
         let convergence = checkers.check_convergence(shape, remaining_nodes);
@@ -180,7 +180,7 @@ impl Phases {
         {
             return Err(Obstacle { rule: Rule::Health, description });
         }
-        if let Some(description) = checkers.overlooked_preferred_voter(shape) {
+        if let Some(description) = checkers.describe_overlooked_preferred_voter(shape) {
             return Err(Obstacle { rule: Rule::Leadership, description });
         }
         self.is_settled = true;
@@ -191,7 +191,7 @@ impl Phases {
     /// is overdue, which is a violation.
     ///
     /// `remaining_nodes` are those that the run has not lost for good. `are_clients_idle` means that all clients have their answers.
-    pub(super) fn try_end(
+    pub(super) fn try_end_run(
         &mut self,
         shape: &Shape,
         now: u64,
@@ -214,7 +214,7 @@ impl Phases {
                 rule: Rule::Liveness,
                 description: format!("a client or a node still works{backup_note}"),
             }
-        } else if let Some(description) = checkers.unanswered_request(remaining_nodes) {
+        } else if let Some(description) = checkers.describe_unanswered_request(remaining_nodes) {
             Obstacle { rule: Rule::Conservation, description }
         } else {
             checkers.on_converged(shape, remaining_nodes);
@@ -222,7 +222,7 @@ impl Phases {
         };
         // The run makes progress as long as the description of the obstacle, a state transfer or a reassignment changes.
         let obstacle_hash =
-            xxh3_64(description.as_bytes()) ^ checkers.fetched_bytes ^ checkers.reassignment_progress();
+            xxh3_64(description.as_bytes()) ^ checkers.fetched_state_bytes ^ checkers.reassignment_progress();
         if obstacle_hash != self.last_obstacle_hash {
             self.last_obstacle_hash = obstacle_hash;
             self.obstacle_changed_at = now;
@@ -231,13 +231,13 @@ impl Phases {
             self.extend_for_slow_progress(shape, rule, checkers);
             // With the long default timeouts of production, the run waits for the one that has to expire.
             if shape.has_defaults
-                && let Some(timeout) = checkers.awaited_timeout(may_await_producer)
+                && let Some(timeout) = checkers.awaited_default_timeout(may_await_producer)
             {
                 let timeout_expires_at = shape.work_until + saturating_u64(timeout.as_millis());
                 checkers.extend_recovery(Exemption::DefaultTimeouts, now.min(timeout_expires_at));
             }
         }
-        let is_overdue = now >= shape.ends && now >= checkers.recovery_period.deadline();
+        let is_overdue = now >= shape.ends && now >= checkers.recovery_period.deadline_ms();
         if is_overdue {
             checkers.record_violation(rule, format!("not caught up in the end: {description}"));
         }

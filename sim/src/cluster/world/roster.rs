@@ -95,7 +95,7 @@ impl Roster {
     }
 
     /// Returns the ID of the node on a host.
-    pub(super) fn id(&self, host: u64) -> u64 {
+    pub(super) fn node_id_on(&self, host: u64) -> u64 {
         self.joined_nodes.get(&host).map_or(host, |node| node.id.value())
     }
 
@@ -105,17 +105,18 @@ impl Roster {
     }
 
     /// Checks whether the node of a host may start: the host is not disabled, and the node is not retired.
-    pub(super) fn is_enabled(&self, host: u64) -> bool {
-        let is_retired = self.retired_ids.contains(&self.id(host)) && !self.has_returned(host);
+    pub(super) fn may_start(&self, host: u64) -> bool {
+        let is_retired =
+            self.retired_ids.contains(&self.node_id_on(host)) && !self.has_lost_node_returned(host);
         !self.disabled_hosts.contains(&host) && !is_retired
     }
 
     /// Lets the lost node of a host start again, until it is retired a second time.
-    pub(super) fn mark_returned(&mut self, host: u64) {
+    pub(super) fn mark_lost_node_returned(&mut self, host: u64) {
         self.returned_hosts.insert(host);
     }
 
-    pub(super) fn has_returned(&self, host: u64) -> bool {
+    pub(super) fn has_lost_node_returned(&self, host: u64) -> bool {
         self.returned_hosts.contains(&host)
     }
 
@@ -129,12 +130,12 @@ impl Roster {
 
     /// Records that the node of a host never starts again: it was removed or lost, or it refuses to start on its disk.
     pub(super) fn retire(&mut self, host: u64) {
-        self.retired_ids.insert(self.id(host));
+        self.retired_ids.insert(self.node_id_on(host));
         self.returned_hosts.remove(&host);
     }
 
     /// Installs the latest versions on a host, regardless of the planned upgrades.
-    pub(super) fn upgrade(&mut self, host: u64) {
+    pub(super) fn install_latest_versions(&mut self, host: u64) {
         self.upgraded_hosts.insert(host);
     }
 
@@ -147,10 +148,10 @@ impl Roster {
         checkers: &mut Checkers,
     ) {
         if host != self.spare_host() {
-            checkers.on_replacement(id, self.id(host));
+            checkers.on_replacement(id, self.node_id_on(host));
         }
         self.joined_nodes.insert(host, JoinedNode { id, peers });
-        self.upgrade(host);
+        self.install_latest_versions(host);
     }
 
     /// Returns the planned upgrades and downgrades of the library and of the application.
@@ -160,7 +161,7 @@ impl Roster {
     }
 
     /// Returns the highest feature level of a process that starts at this time.
-    pub(super) fn feature_level(&self, host: u64, at_millis: u64) -> u16 {
+    pub(super) fn feature_level_max(&self, host: u64, at_millis: u64) -> u16 {
         if self.upgraded_hosts.contains(&host) {
             FEATURE_LEVEL
         } else {
@@ -178,7 +179,7 @@ impl Roster {
     }
 
     /// Checks whether a host has run a later release of the application before.
-    pub(super) fn was_downgraded(&self, host: u64, at_millis: u64) -> bool {
+    pub(super) fn was_app_downgraded(&self, host: u64, at_millis: u64) -> bool {
         !self.upgraded_hosts.contains(&host) && self.app_upgrades.was_rolled_back(host, at_millis)
     }
 
@@ -202,13 +203,15 @@ impl Roster {
         gossip_address: SocketAddr,
     ) -> Config {
         let shape = &self.shape;
-        let id = self.id(host);
-        let advertised_address = names.advertised_by(host).name();
+        let id = self.node_id_on(host);
+        let advertised_address = names.address_advertised_by(host).to_peer_name();
         let peers = match self.joined_nodes.get(&host) {
             Some(node) => node.peers.iter().filter(|peer| **peer != advertised_address).cloned().collect(),
-            None => {
-                shape.peers(host).into_iter().map(|peer| names.name_in_config(host, peer).name()).collect()
-            }
+            None => shape
+                .peers(host)
+                .into_iter()
+                .map(|peer| names.name_in_config(host, peer).to_peer_name())
+                .collect(),
         };
         Config {
             id: node_id(id),
@@ -217,7 +220,7 @@ impl Roster {
             timing: shape.timing(),
             limits: Limits { feature_level_max, ..shape.limits() },
             flow: shape.flow(),
-            votes: shape.votes(id),
+            votes: shape.is_configured_as_voter(id),
             gossip: shape.gossip(host, gossip_address),
             partitioning: shape.partitioning(host, feature_level_max),
         }
@@ -225,7 +228,7 @@ impl Roster {
 
     /// Returns the IDs of the nodes that must catch up by the end of the run. The others never serve again under their IDs: they
     /// were removed or refused to start, or their disks were emptied or rolled back.
-    pub(super) fn remaining_nodes(
+    pub(super) fn remaining_node_ids(
         &self,
         scenario: &Scenario,
         effects: &Effects,
@@ -240,6 +243,6 @@ impl Roster {
         let lost_ids = checkers.with_stranded_joiners(&scenario.shape, lost_ids.collect());
         // The spare host counts only if a node has joined on it.
         let hosts = (1..=self.shape.nodes).chain(self.joined_nodes.keys().copied());
-        hosts.map(|host| self.id(host)).filter(|id| !lost_ids.contains(id)).collect()
+        hosts.map(|host| self.node_id_on(host)).filter(|id| !lost_ids.contains(id)).collect()
     }
 }

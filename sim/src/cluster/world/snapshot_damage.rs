@@ -39,7 +39,7 @@ impl SnapshotDamage {
             return false;
         }
         let name = file_name(self.current_position);
-        let Some(original) = folder.content(&name) else { return false };
+        let Some(original) = folder.durable_content(&name) else { return false };
         // The corrupted bytes must lie within the file.
         let offset_count = original.len().saturating_sub(CORRUPTED_BYTES);
         if offset_count == 0 {
@@ -47,7 +47,7 @@ impl SnapshotDamage {
         }
         let offset = random_offset % offset_count;
         folder.corrupt(&name, offset);
-        let Some(content) = folder.content(&name) else { return false };
+        let Some(content) = folder.durable_content(&name) else { return false };
         self.damaged_files.insert(self.current_position, DamagedFile { offset, content });
         if self.unreported_save == Some(self.current_position) {
             self.damaged_after_save = Some(self.current_position);
@@ -69,7 +69,7 @@ impl SnapshotDamage {
     /// Checks whether the file of a snapshot still has its damage.
     pub(super) fn is_damaged(&self, folder: &SimFolder, position: Position) -> bool {
         let Some(file) = self.damaged_files.get(&position) else { return false };
-        folder.content(&file_name(position)).is_some_and(|content| content == file.content)
+        folder.durable_content(&file_name(position)).is_some_and(|content| content == file.content)
     }
 
     /// Forgets the damage to the snapshot at `repaired_index`, which the node has reported as repaired. It is then no

@@ -32,7 +32,7 @@ pub(super) trait Medium: Send {
     fn open(&self, owner: &Owner, inventory: &Inventory)
     -> Result<(Box<dyn Storage>, Durable), StorageError>;
     /// Returns the medium if it is a folder.
-    fn folder(&self) -> Option<&SimFolder> {
+    fn as_folder(&self) -> Option<&SimFolder> {
         None
     }
     /// Opens the store as the offline tools of an operator do, without reading it.
@@ -45,7 +45,7 @@ pub(super) trait Medium: Send {
     fn settle(&self);
 
     /// Crashes the process at a random point among the disk commands that have not settled.
-    fn cut(&self, crash_mode: CrashMode, rng: &mut Stream) -> Loss;
+    fn crash(&self, crash_mode: CrashMode, rng: &mut Stream) -> Loss;
 
     /// Returns the durable content.
     fn image(&self) -> Image;
@@ -54,7 +54,7 @@ pub(super) trait Medium: Send {
     fn replace(&self, image: Image);
 
     /// Simulates bit rot: damages a few stored bytes, and returns how many.
-    fn rot(&self, rng: &mut Stream) -> u64;
+    fn inject_bit_rot(&self, rng: &mut Stream) -> u64;
     fn disk_faults(&self) -> DiskFaults;
     fn set_disk_faults(&self, disk_faults: DiskFaults);
 }
@@ -97,7 +97,7 @@ impl ProductionDisk {
     /// Cuts the power right after an offline command of an operator, whose effects must be durable by then.
     pub(super) fn cut_power_after_command(&self) {
         self.medium.settle();
-        self.medium.cut(CrashMode::Lost, &mut offline::power_loss_rng());
+        self.medium.crash(CrashMode::Lost, &mut offline::power_loss_rng());
     }
 
     pub(super) fn store(&mut self) -> &mut dyn Storage {
@@ -113,7 +113,7 @@ impl ProductionDisk {
 
     /// Opens the store for a new process, and returns its durable state. Quarantines a store that is permanently damaged.
     pub(super) fn open(&mut self, owner: &Owner) -> Result<Durable, StorageError> {
-        if let Some(folder) = self.medium.folder() {
+        if let Some(folder) = self.medium.as_folder() {
             undo_fatal_damage(folder, &mut self.inventory, owner);
         }
         let has_disk_fault = self.medium.disk_faults().causes_errors();
@@ -171,7 +171,7 @@ impl ProductionDisk {
         if !self.inventory.has_decayed() {
             return;
         }
-        let Some(folder) = self.medium.folder() else { return };
+        let Some(folder) = self.medium.as_folder() else { return };
         folder.settle();
         if let Upkeep::Repair { partition, batches } = task
             && matches!(result, UpkeepResult::Repaired(_))
@@ -199,7 +199,7 @@ impl ProductionDisk {
         hits_header: bool,
     ) -> Option<Decay> {
         let batches = self.store().read(&single_batch_read(batch_id)).ok()?;
-        let folder = self.medium.folder()?;
+        let folder = self.medium.as_folder()?;
         let batch = batches.first()?;
         Decay::plan(folder, &self.inventory, owner, batch_id.partition, batch, hits_header)
     }
@@ -212,16 +212,16 @@ impl ProductionDisk {
                 batches.into_iter().map(|batch| (BatchId { first_offset: batch.first, ..batch_id }, batch));
             self.inventory.original_batches.extend(originals);
         }
-        if let Some(folder) = self.medium.folder() {
+        if let Some(folder) = self.medium.as_folder() {
             decay.apply(folder, &mut self.inventory);
         }
     }
 
     /// Crashes the process that has the store open.
-    pub(super) fn cut(&mut self, crash_mode: CrashMode, rng: &mut Stream) -> InterruptedWrite {
+    pub(super) fn crash(&mut self, crash_mode: CrashMode, rng: &mut Stream) -> InterruptedWrite {
         let was_writing = core::mem::take(&mut self.is_writing);
         // Crash the medium first: writes that the store makes while it is dropped must not be saved.
-        let loss = self.medium.cut(crash_mode, rng);
+        let loss = self.medium.crash(crash_mode, rng);
         self.store = None;
         if loss.has_lost_data() {
             InterruptedWrite::Lost { is_typical: loss.is_typical_of(crash_mode) }
@@ -253,7 +253,7 @@ fn single_batch_read(BatchId { partition, first_offset }: BatchId) -> Read {
 fn open_redb(device: &Device, owner: &Owner) -> Result<RedbStorage, StorageError> {
     let device = device.attach();
     let location = format!("the disk of node {}", owner.node);
-    device.create_store_if_empty(&location, owner)?;
+    device.make(&location, owner)?;
     RedbStorage::open_backend(device, &location, owner)
 }
 
@@ -287,7 +287,7 @@ impl Medium for Device {
         Device::settle(self);
     }
 
-    fn cut(&self, crash_mode: CrashMode, rng: &mut Stream) -> Loss {
+    fn crash(&self, crash_mode: CrashMode, rng: &mut Stream) -> Loss {
         Device::cut(self, crash_mode, rng)
     }
 
@@ -302,7 +302,7 @@ impl Medium for Device {
         }
     }
 
-    fn rot(&self, rng: &mut Stream) -> u64 {
+    fn inject_bit_rot(&self, rng: &mut Stream) -> u64 {
         Device::rot(self, rng)
     }
 
@@ -316,7 +316,7 @@ impl Medium for Device {
 }
 
 impl Medium for SimFolder {
-    fn folder(&self) -> Option<&SimFolder> {
+    fn as_folder(&self) -> Option<&SimFolder> {
         Some(self)
     }
 
@@ -336,7 +336,7 @@ impl Medium for SimFolder {
         // A start from the checkpoint lists no batches, but the checkers need them. They come from a full read of the
         // store, or from the inventory if decay would make that read fail.
         if inventory.has_decayed() && !starts_after_quarantine(&resumed_state) {
-            return Ok((Box::new(store), inventory.add_batches(resumed_state)));
+            return Ok((Box::new(store), inventory.fill_in_batches(resumed_state)));
         }
         // Each start but the first rewrites the last record of the log. If that write is misdirected, only the earlier copy
         // of the folder still matches `resumed_state`.
@@ -375,7 +375,7 @@ impl Medium for SimFolder {
         SimFolder::settle(self);
     }
 
-    fn cut(&self, crash_mode: CrashMode, rng: &mut Stream) -> Loss {
+    fn crash(&self, crash_mode: CrashMode, rng: &mut Stream) -> Loss {
         SimFolder::cut(self, crash_mode, rng)
     }
 
@@ -390,7 +390,7 @@ impl Medium for SimFolder {
         }
     }
 
-    fn rot(&self, rng: &mut Stream) -> u64 {
+    fn inject_bit_rot(&self, rng: &mut Stream) -> u64 {
         SimFolder::rot(self, rng)
     }
 

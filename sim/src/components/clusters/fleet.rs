@@ -17,7 +17,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::swim;
 
 use super::history::History;
-use super::host::{HOST_COUNT, HostNumber, Installation, Link, RecoveryCommand, address};
+use super::host::{HOST_COUNT, HostNumber, Installation, Link, RecoveryCommand, host_address};
 use super::journal::Journal;
 use crate::cluster::world::identities::node_id;
 use crate::components::driver::{Driver, Processes, Work};
@@ -182,8 +182,8 @@ impl Fleet {
     }
 
     /// Replaces what is installed on a host, and starts it.
-    pub(super) fn install(&mut self, host: HostNumber, mut installation: Installation) {
-        self.stop(host);
+    pub(super) fn install_and_start(&mut self, host: HostNumber, mut installation: Installation) {
+        self.stop_process(host);
         let durable = installation.disk.recover().expect("memory does not fail");
         let config = installation.config.clone();
         let binary = installation.binary.clone();
@@ -204,7 +204,7 @@ impl Fleet {
                 self.history.check_state(&node);
                 self.processes.start(host, node);
                 self.links.insert(host, SortedMap::new());
-                self.drain(host);
+                self.drain_outputs(host);
             }
             Err(error) => {
                 self.print_event(host, format_args!("{error}"));
@@ -214,9 +214,9 @@ impl Fleet {
         }
     }
 
-    pub(super) fn stop(&mut self, host: HostNumber) {
+    pub(super) fn stop_process(&mut self, host: HostNumber) {
         if let Some(process) = self.processes.running.remove(&host) {
-            self.history.check_state(&process.machine);
+            self.history.check_state(&process.node_machine);
         }
         self.links.remove(&host);
         self.stream_lineages.remove(&host);
@@ -234,7 +234,7 @@ impl Fleet {
         self.processes.last_request_id
     }
 
-    pub(super) fn propose(&mut self, host: HostNumber) -> RequestId {
+    pub(super) fn propose_command(&mut self, host: HostNumber) -> RequestId {
         self.last_command += 1;
         self.send_request(
             host,
@@ -252,7 +252,7 @@ impl Fleet {
             self.run_for(LATENCY);
         }
         for process in self.processes.running.values() {
-            self.history.check_state(&process.machine);
+            self.history.check_state(&process.node_machine);
         }
     }
 
@@ -275,9 +275,9 @@ impl Fleet {
                 self.history.self_connected_nodes.insert(own_id);
             }
             self.links.entry(host).or_default().insert(name.clone(), link);
-            self.processes.handle(host, NodeInput::link(name, link_state));
+            self.processes.handle_input(host, NodeInput::link(name, link_state));
         }
-        self.drain(host);
+        self.drain_outputs(host);
     }
 
     /// Returns the next state of a link. A connection outlasts the DNS record that it was made with.
@@ -292,7 +292,7 @@ impl Fleet {
     }
 
     /// Returns the host behind the first established link that matches `to`, even if that host is in another cluster.
-    fn route(&self, host: HostNumber, to: &Peer) -> Option<HostNumber> {
+    fn destination_host(&self, host: HostNumber, to: &Peer) -> Option<HostNumber> {
         for (name, link) in &self.links[&host] {
             let Link::Up(peer_host) = *link else { continue };
             let is_recipient = match to {
@@ -307,7 +307,7 @@ impl Fleet {
     }
 
     fn send_message(&mut self, host: HostNumber, to: &Peer, message: &OpaqueMessage) {
-        let Some(peer_host) = self.route(host, to) else { return };
+        let Some(peer_host) = self.destination_host(host, to) else { return };
         let sender = self.node(host);
         let includes_lineage =
             self.sends_lineage_in_streams || sender.metadata().feature_level() < LINEAGE_IN_MESSAGES_LEVEL;
@@ -327,9 +327,9 @@ impl Fleet {
     }
 
     /// Passes a message without a lineage to a node at once.
-    pub(super) fn inject(&mut self, host: HostNumber, from: NodeId, message: Message) {
+    pub(super) fn inject_message(&mut self, host: HostNumber, from: NodeId, message: Message) {
         let sender_lineage = None;
-        self.processes.handle(host, self.sender_lineage_input(host, sender_lineage));
+        self.processes.handle_input(host, self.sender_lineage_input(host, sender_lineage));
         self.handle_and_drain(host, NodeInput::message(from, message.into()));
     }
 
@@ -368,7 +368,7 @@ impl Driver for Fleet {
     /// Polls a node, and checks each formation state that it writes. A `NodeOutput` hides its writes, so they are observed here.
     fn poll(&mut self, host: HostNumber) -> Option<NodeOutput> {
         let process = self.processes.running.get_mut(&host)?;
-        process.machine.poll_observed(|output| {
+        process.node_machine.poll_observed(|output| {
             if let Output::Write(WriteBatch { standing: Some(formation_state), .. }) = output {
                 self.history.check_formation_state(&self.installations[&host], formation_state);
             }
@@ -385,7 +385,7 @@ impl Driver for Fleet {
             NodeOutput::HangUp(name) => {
                 self.links.entry(host).or_default().remove(&name);
             }
-            NodeOutput::Store(task) => self.processes.schedule(host, LATENCY, Work::Task(task)),
+            NodeOutput::Store(task) => self.processes.schedule(host, LATENCY, Work::StoreTask(task)),
             NodeOutput::Job(job) => self.processes.schedule(host, LATENCY, Work::Job(job)),
             NodeOutput::Gossip(swim::Output::Resolve(name)) => self.answer_gossip_lookup(host, name),
             NodeOutput::Lineage(lineage) => {
@@ -404,7 +404,7 @@ impl Driver for Fleet {
                 if let Err(halt) = result {
                     self.history.check_halt(self.processes.node(host), &halt);
                 }
-                self.stop(host);
+                self.stop_process(host);
             }
             _ => {}
         }
@@ -416,5 +416,5 @@ impl Driver for Fleet {
 }
 
 fn correct_dns_records() -> SortedMap<PeerName, HostNumber> {
-    (1..=HOST_COUNT).map(|host| (address(host), host)).collect()
+    (1..=HOST_COUNT).map(|host| (host_address(host), host)).collect()
 }

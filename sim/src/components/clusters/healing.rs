@@ -9,7 +9,7 @@ use rivven_cluster::formation::VoterSet;
 use rivven_cluster::node::{Rejection, Reply};
 
 use super::fleet::Fleet;
-use super::host::{HostNumber, address};
+use super::host::{HostNumber, host_address};
 use super::marks::Mark;
 use super::requests::is_revoked;
 
@@ -43,13 +43,13 @@ pub(super) fn heal(fleet: &mut Fleet) {
 /// * Of two connected clusters with different initial voters, at most one commits.
 fn probe_leaders(fleet: &mut Fleet) -> Option<String> {
     let proposals: Vec<_> =
-        fleet.leader_hosts().into_iter().map(|host| (host, fleet.propose(host))).collect();
+        fleet.leader_hosts().into_iter().map(|host| (host, fleet.propose_command(host))).collect();
     fleet.run_for_millis(COMMIT_TIMEOUT_MILLIS);
     let mut serving_leaders = Vec::new();
     for (host, request_id) in proposals {
         let Some(process) = fleet.processes.running.get(&host) else { continue };
         // In the library, *rules* are the name and the versions of a state machine.
-        let recorded_rules = process.machine.cluster_state().rules();
+        let recorded_rules = process.node_machine.cluster_state().rules();
         let version_in_force = recorded_rules.map_or(DEFAULT_VERSION, |rules| rules.version);
         let supported_versions = fleet.installations[&host].binary.rules.versions();
         match fleet.replies.get(&request_id) {
@@ -99,7 +99,7 @@ fn is_recovered(fleet: &Fleet, host: HostNumber) -> bool {
 fn accepts_peer(fleet: &Fleet, host: HostNumber, peer_host: HostNumber) -> bool {
     let peer_id = fleet.node(peer_host).id();
     let is_compatible =
-        fleet.installations[&host].binary.has_compatible_name(&fleet.installations[&peer_host].binary);
+        fleet.installations[&host].binary.is_compatible_with(&fleet.installations[&peer_host].binary);
     let Some(membership) = fleet.node(host).membership() else { return false };
     let is_excluded = is_revoked(fleet, host, peer_id) || membership.removed().contains(&peer_id);
     is_compatible && !is_excluded && !fleet.is_id_duplicated(peer_id)
@@ -114,7 +114,7 @@ fn find_member_violation(fleet: &Fleet) -> Option<String> {
         if let Some(request_id) = process.pending_requests.first() {
             return Some(format!("host {host} does not reply to {request_id:?}"));
         }
-        let node = &process.machine;
+        let node = &process.node_machine;
         let Some(membership) = node.membership() else { continue };
         if !membership.is_voter(node.id()) {
             continue;
@@ -153,7 +153,7 @@ fn follows_incompatible_leader(fleet: &Fleet, host: HostNumber, peer_host: HostN
     let binary = &fleet.installations[&host].binary;
     fleet.leader_hosts().into_iter().any(|leader_host| {
         let is_followed = peer_leader_id == Some(fleet.node(leader_host).id());
-        is_followed && !binary.has_compatible_name(&fleet.installations[&leader_host].binary)
+        is_followed && !binary.is_compatible_with(&fleet.installations[&leader_host].binary)
     })
 }
 
@@ -162,7 +162,7 @@ fn knows_address(fleet: &Fleet, host: HostNumber, peer_host: HostNumber) -> bool
     let directory = fleet.node(host).cluster_state().directory();
     let nodes_at_address: Vec<_> = directory
         .iter()
-        .filter(|(_, record)| record.address == address(peer_host))
+        .filter(|(_, record)| record.address == host_address(peer_host))
         .map(|(node, _)| node)
         .collect();
     nodes_at_address == [fleet.node(peer_host).id()]

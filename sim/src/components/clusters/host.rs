@@ -36,6 +36,6 @@ pub(super) enum Link {
     Up(HostNumber),
 }
 
-pub(super) fn address(host: HostNumber) -> PeerName {
+pub(super) fn host_address(host: HostNumber) -> PeerName {
     format!("host{host}:9093").parse().expect("a valid name")
 }

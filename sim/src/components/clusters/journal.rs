@@ -14,7 +14,7 @@ pub(super) struct Journal {
 
 impl Journal {
     /// Returns whether the names allow two state machines in one cluster. One without a name is compatible with any other.
-    pub(super) fn has_compatible_name(&self, other: &Journal) -> bool {
+    pub(super) fn is_compatible_with(&self, other: &Journal) -> bool {
         match (self.rules.name(), other.rules.name()) {
             (Some(name), Some(other_name)) => name == other_name,
             _ => true,

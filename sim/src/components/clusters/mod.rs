@@ -46,5 +46,9 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
         operator::operate(&mut fleet);
         healing::heal(&mut fleet);
     });
-    Outcome { marks: fleet.history.marks.including(Mark::ALL), violation: result.err(), ..Outcome::default() }
+    Outcome {
+        marks: fleet.history.marks.with_unreached(Mark::ALL),
+        violation: result.err(),
+        ..Outcome::default()
+    }
 }

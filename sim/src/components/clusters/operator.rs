@@ -16,7 +16,7 @@ use rivven_cluster::state_machine::Rules;
 use rivven_cluster::swim;
 
 use super::fleet::Fleet;
-use super::host::{HOST_COUNT, HostNumber, Installation, RecoveryCommand, address};
+use super::host::{HOST_COUNT, HostNumber, Installation, RecoveryCommand, host_address};
 use super::journal::Journal;
 use super::tokens::{Admission, TokenRequester};
 use super::{requests, strangers};
@@ -96,7 +96,7 @@ const ACTIONS: [(Action, usize); 16] = [
 struct Operator<'a> {
     fleet: &'a mut Fleet,
     /// What the operator means to install on each host.
-    template: Installation,
+    installation_template: Installation,
     /// The chance, in percent, that the operator gets a setting wrong.
     mistake_percent: u64,
     used_ids: BTreeSet<NodeId>,
@@ -110,7 +110,7 @@ pub(super) fn operate(fleet: &mut Fleet) {
     let mistake_percent = fleet.pick(&[0, 0, 0, 10, 25]);
     let mut operator = Operator {
         fleet,
-        template,
+        installation_template: template,
         mistake_percent,
         used_ids: BTreeSet::new(),
         token_requester: TokenRequester::default(),
@@ -119,12 +119,12 @@ pub(super) fn operate(fleet: &mut Fleet) {
     // Sometimes the DNS record of the first host is wrong from the start, most often if that host bootstraps alone.
     if operator.fleet.rng.chance(1, 3 * voter_count) {
         let resolved_host = operator.fleet.random_host();
-        operator.fleet.dns.insert(address(FIRST_HOST), resolved_host);
+        operator.fleet.dns.insert(host_address(FIRST_HOST), resolved_host);
     }
     operator.bootstrap(FIRST_HOST..=voter_count);
     let joiner_count = operator.fleet.rng.below(3);
     for host in voter_count + 1..=voter_count + joiner_count {
-        operator.install_new_node(host, operator.next_unused_id(), [address(FIRST_HOST)].into());
+        operator.install_new_node(host, operator.next_unused_id(), [host_address(FIRST_HOST)].into());
     }
     if operator.fleet.rng.chance(1, 4) {
         // A second cluster runs on the last two hosts. Changed peers can make the clusters meet.
@@ -173,7 +173,7 @@ impl Operator<'_> {
         let contact_host = fleet.pick(&contact_hosts);
         let spare_host = (1..=HOST_COUNT).find(|host| !fleet.is_running(*host));
         if fleet.rng.chance(1, 3) {
-            fleet.propose(contact_host);
+            fleet.propose_command(contact_host);
         }
         // While it handled the proposal, the node may have finished a graceful shutdown.
         if !fleet.is_running(contact_host) {
@@ -186,9 +186,9 @@ impl Operator<'_> {
                 requests::send_random(fleet, contact_host)
             }
             (Action::TokenRequest, _) => self.send_token_request(contact_host),
-            (Action::InjectStrangers, _) => strangers::send_random(fleet, contact_host),
+            (Action::InjectStrangers, _) => strangers::inject_random_messages(fleet, contact_host),
             (Action::Join, Some(spare_host)) => {
-                self.install_new_node(spare_host, self.next_unused_id(), [address(contact_host)].into())
+                self.install_new_node(spare_host, self.next_unused_id(), [host_address(contact_host)].into())
             }
             (Action::Bootstrap, Some(spare_host)) => self.bootstrap(spare_host..=spare_host),
             (Action::ToggleIsolation, _) if fleet.isolated_hosts.is_empty() => {
@@ -197,7 +197,7 @@ impl Operator<'_> {
             (Action::ToggleIsolation, _) => fleet.isolated_hosts.clear(),
             (Action::MisdirectDns, _) => {
                 let resolved_host = fleet.random_host();
-                fleet.dns.insert(address(fault_host), resolved_host);
+                fleet.dns.insert(host_address(fault_host), resolved_host);
                 self.restart(fault_host, RestartChange::Nothing);
             }
             (Action::Pause, _) => {
@@ -205,7 +205,7 @@ impl Operator<'_> {
                 let pause = Duration::from_secs(fleet.pick(&[11, 31]));
                 fleet.processes.now = fleet.processes.now + pause;
             }
-            (Action::Kill, _) => fleet.stop(fault_host),
+            (Action::Kill, _) => fleet.stop_process(fault_host),
             (Action::Leave, _) => fleet.handle_and_drain(contact_host, NodeInput::leave()),
             (Action::Restart(change), _) => self.restart(fault_host, change),
         }
@@ -225,7 +225,7 @@ impl Operator<'_> {
     /// Installs the initial voters of a cluster on a range of hosts.
     fn bootstrap(&mut self, hosts: RangeInclusive<HostNumber>) {
         for host in hosts.clone() {
-            let peers = hosts.clone().filter(|peer| *peer != host).map(address).collect();
+            let peers = hosts.clone().filter(|peer| *peer != host).map(host_address).collect();
             self.install_new_node(host, self.next_unused_id(), peers);
         }
     }
@@ -236,23 +236,23 @@ impl Operator<'_> {
             && !self.used_ids.contains(&id)
             && self.fleet.rng.chance(1, 3)
         {
-            self.install_new_node(host, id, [address(contact_host)].into());
+            self.install_new_node(host, id, [host_address(contact_host)].into());
         }
     }
 
     /// Installs and starts a new node. Its peers, its binary and whether it has partitions may each be set wrongly.
     fn install_new_node(&mut self, host: HostNumber, id: NodeId, peers: BTreeSet<PeerName>) {
         self.used_ids.insert(id);
-        let mut installation = self.template.clone();
+        let mut installation = self.installation_template.clone();
         installation.config = Config {
             id,
-            address: address(host),
+            address: host_address(host),
             peers,
             votes: self.fleet.rng.chance(2, 3),
             ..installation.config
         };
         if self.draw_mistake() {
-            installation.config.peers.insert(address(self.fleet.random_host()));
+            installation.config.peers.insert(host_address(self.fleet.random_host()));
         }
         if self.draw_mistake() {
             installation.binary.rules = random_rules(self.fleet);
@@ -261,7 +261,7 @@ impl Operator<'_> {
             installation.config.partitioning =
                 if installation.config.partitioning.is_some() { None } else { Some(Partitioning::default()) };
         }
-        self.fleet.install(host, installation);
+        self.fleet.install_and_start(host, installation);
     }
 
     fn restart(&mut self, mut host: HostNumber, change: RestartChange) {
@@ -271,12 +271,16 @@ impl Operator<'_> {
         let mut installation = fleet.installations[&host].clone();
         // Only a node with a lineage (cluster ID and generation) is recovered or restored. Without a lineage, nodes cannot tell
         // two clusters with the same initial voters apart, so an operator would have to keep them from meeting.
-        let has_lineage =
-            fleet.processes.running.get(&host).is_some_and(|process| process.machine.lineage().is_some());
+        let has_lineage = fleet
+            .processes
+            .running
+            .get(&host)
+            .is_some_and(|process| process.node_machine.lineage().is_some());
         match change {
             RestartChange::Peers => {
                 let peer_count = fleet.rng.below(3);
-                installation.config.peers = (0..peer_count).map(|_| address(fleet.random_host())).collect();
+                installation.config.peers =
+                    (0..peer_count).map(|_| host_address(fleet.random_host())).collect();
             }
             RestartChange::Binary => {
                 installation.binary.rules = random_rules(fleet);
@@ -313,12 +317,12 @@ impl Operator<'_> {
                 // The recovered node may move to another host.
                 if fleet.rng.chance(1, 2) {
                     host = fleet.random_host();
-                    installation.config.address = address(host);
+                    installation.config.address = host_address(host);
                 }
             }
             RestartChange::Nothing | RestartChange::Recover | RestartChange::Restore => {}
         }
-        fleet.install(host, installation);
+        fleet.install_and_start(host, installation);
     }
 }
 
@@ -337,7 +341,7 @@ fn random_action_mix(fleet: &mut Fleet) -> Vec<Action> {
 
 /// Draws the installation from which each node is derived. A node replaces the ID, the address and the peers.
 fn random_template(fleet: &mut Fleet) -> Installation {
-    let mut config = Config::new(node_id(1), address(FIRST_HOST), BTreeSet::new());
+    let mut config = Config::new(node_id(1), host_address(FIRST_HOST), BTreeSet::new());
     config.timing.heartbeat_interval = Duration::from_millis(160);
     // A node waits this long for an existing cluster before it bootstraps a new one.
     config.limits.founding_delay = Duration::from_millis(400);

@@ -9,7 +9,7 @@ use rivven_cluster::raft::Step;
 use rivven_cluster::session::Proposal;
 
 use super::fleet::Fleet;
-use super::host::{HostNumber, address};
+use super::host::{HostNumber, host_address};
 use crate::components::envelope::{self, CHANGE_POLICY};
 
 /// Sends a random request to the node on `host`, mostly as an operator. Panics if the node accepts an invalid one.
@@ -47,7 +47,7 @@ fn random_request(fleet: &mut Fleet, host: HostNumber) -> Request {
         }
         4 | 5 => Request::AddMember {
             node: fleet.pick(&[random_id, unused_id]),
-            address: address(fleet.random_host()),
+            address: host_address(fleet.random_host()),
             votes: fleet.rng.chance(1, 2),
         },
         // A leadership transfer.

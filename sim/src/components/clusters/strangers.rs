@@ -14,7 +14,7 @@ use rivven_cluster::wire::codec;
 use serde::Serialize;
 
 use super::fleet::Fleet;
-use super::host::{HOST_COUNT, HostNumber, address};
+use super::host::{HOST_COUNT, HostNumber, host_address};
 use crate::cluster::world::identities::node_id;
 
 /// The first ID that no host gets.
@@ -54,7 +54,7 @@ enum MessageKind {
 }
 
 /// Injects messages of a random kind into the node on `host`, and checks that they do no harm.
-pub(super) fn send_random(fleet: &mut Fleet, host: HostNumber) {
+pub(super) fn inject_random_messages(fleet: &mut Fleet, host: HostNumber) {
     // A node's `standing` is Raft's soft state: its role, term and leader.
     let soft_state_before = fleet.node(host).standing();
     // This check needs a node that has not heard of any stranger yet.
@@ -93,7 +93,7 @@ pub(super) fn send_random(fleet: &mut Fleet, host: HostNumber) {
     let links_max = TEMPORARY_PEERS_MAX + to_usize(HOST_COUNT);
     for from in senders {
         let Some(message) = random_message(fleet, host, from, kind) else { return };
-        fleet.inject(host, from, message);
+        fleet.inject_message(host, from, message);
         assert_eq!(fleet.node(host).standing(), soft_state_before, "{kind:?} from {from} changes no role");
         assert!(fleet.links[&host].len() <= links_max, "the links of a node are limited");
     }
@@ -103,7 +103,7 @@ pub(super) fn send_random(fleet: &mut Fleet, host: HostNumber) {
 /// Checks that a member ignores a join request or a refusal from a stranger that has named another cluster as its own.
 fn check_other_cluster_is_ignored(fleet: &mut Fleet, host: HostNumber) {
     let from = node_id(FIRST_STRANGER_ID);
-    let sender_address = address(FIRST_STRANGER_ID);
+    let sender_address = host_address(FIRST_STRANGER_ID);
     let other_voters = VoterSet::new([from].into()).expect("not empty");
     let to = fleet.node(host).id();
     // A token identifies the disk of a node. Its value does not matter here.
@@ -124,10 +124,10 @@ fn check_other_cluster_is_ignored(fleet: &mut Fleet, host: HostNumber) {
     };
     // The stranger first reports its bootstrap state (`standing`), without a list of voters (`names`).
     let answer = Message::Formation(formation::Message::Answer { standing: sender_state, names: None });
-    fleet.inject(host, from, answer);
+    fleet.inject_message(host, from, answer);
     let refusal_and_indexes = |fleet: &Fleet| (fleet.node(host).status().refusal, fleet.node(host).indexes());
     let observed_before = refusal_and_indexes(fleet);
-    fleet.inject(host, from, follow_up);
+    fleet.inject_message(host, from, follow_up);
     assert_eq!(
         refusal_and_indexes(fleet),
         observed_before,
@@ -143,8 +143,8 @@ fn random_message(fleet: &mut Fleet, host: HostNumber, from: NodeId, kind: Messa
     let recipient_term = node.standing().map(|soft_state| soft_state.term);
     let is_established_leader = node.has_committed_in_its_term();
     let initial_voters = node.status().formation.cluster().cloned();
-    let recipient_address = address(host);
-    let sender_address = address(from.value());
+    let recipient_address = host_address(host);
+    let sender_address = host_address(from.value());
     let mut lineages = fleet.history.lineages.clone();
     lineages.push(UNRELATED_LINEAGE.parse().expect("a valid lineage"));
     Some(match kind {

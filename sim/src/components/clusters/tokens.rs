@@ -9,7 +9,7 @@ use rivven_cluster::wire::codec;
 use serde::{Deserialize, Serialize};
 
 use super::fleet::Fleet;
-use super::host::{HostNumber, address};
+use super::host::{HostNumber, host_address};
 use super::marks::Mark;
 use super::requests::is_revoked;
 use crate::cluster::checkers::model::tokens::{Change, JoiningNode, Key};
@@ -18,10 +18,10 @@ use crate::components::envelope;
 const CERTIFICATE_BYTES_MAX: usize = 16 * 1024;
 
 /// Lowest feature level that supports join tokens.
-const TOKENS_LEVEL: u16 = 4;
+const TOKENS_FEATURE_LEVEL: u16 = 4;
 
 /// Lowest feature level at which a joining node must prove that it holds the token.
-const PROOF_LEVEL: u16 = 5;
+const PROOF_FEATURE_LEVEL: u16 = 5;
 
 /// The public key of the only join token: the neutral element of Ed25519.
 ///
@@ -131,7 +131,7 @@ fn random_request(fleet: &mut Fleet, joiner_host: HostNumber) -> Request {
     let joiner = JoiningNode {
         token: TOKEN_KEY,
         key: public_key,
-        address: address(joiner_host).to_string(),
+        address: host_address(joiner_host).to_string(),
         replaces,
     };
     // The width of each range is the weight of its request.
@@ -167,11 +167,11 @@ fn send_and_check(fleet: &mut Fleet, host: HostNumber, request: &Request) -> Opt
     let is_valid = match request {
         // This query is valid at every feature level.
         Request::Uncertified => true,
-        _ if level < TOKENS_LEVEL => false,
+        _ if level < TOKENS_FEATURE_LEVEL => false,
         // An admission is valid only as a request of its own, not as a plain change.
         Request::Change(Change::Admit(..)) => false,
         Request::Change(Change::Certify(_, certificate)) => certificate.len() <= CERTIFICATE_BYTES_MAX,
-        Request::Admit(_) => level < PROOF_LEVEL,
+        Request::Admit(_) => level < PROOF_FEATURE_LEVEL,
         Request::AdmitProved(_, signature) => *signature == valid_signature(),
         Request::Change(_) | Request::Tokens | Request::Preview(_) => true,
     };

@@ -17,7 +17,7 @@ use rivven_cluster::time::WallSeconds;
 use rivven_cluster::wire::codec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::history::{Batches, is_gap, read_all, read_logs};
+use super::history::{Batches, is_gap, read_logs, recover_and_read_all};
 use super::marks::Mark;
 use super::run::Run;
 use crate::cluster::storage::folder::SimFolder;
@@ -93,7 +93,7 @@ pub(super) fn back_up_and_restore<S: Storage>(
     run: &mut Run,
     open: impl Fn() -> Result<S, StorageError>,
 ) -> Result<(), StorageError> {
-    let source_batches = read_all(&mut open()?)?;
+    let source_batches = recover_and_read_all(&mut open()?)?;
     // A gap stands for records that the store has lost.
     let has_gaps = source_batches.iter().any(|(_, batch)| is_gap(batch));
     // `KeyValue` keeps its state in memory, so there are no bytes of a database to verify.
@@ -111,7 +111,11 @@ pub(super) fn back_up_and_restore<S: Storage>(
         has_gaps || is_name_taken,
         "a backup that accepts no gaps returns {strict_result:?}"
     );
-    assert_eq!(directory.has("backup"), is_name_taken || !has_gaps, "only a complete backup gets its name");
+    assert_eq!(
+        directory.has_file("backup"),
+        is_name_taken || !has_gaps,
+        "only a complete backup gets its name"
+    );
 
     let mut file = Vec::new();
     let state_machine = None;
@@ -269,7 +273,7 @@ fn corrupted_copy(
         if corruption == Corruption::ChangesForged
             && let Chunk::Part(changes) = &mut chunk
         {
-            forge(rng, changes);
+            forge_changes(rng, changes);
         }
         chunks.push(chunk);
         rest = &after_chunk_header[body_length..];
@@ -307,7 +311,7 @@ fn corrupted_copy(
 }
 
 /// Empties a batch, swaps two changes, or removes a change.
-fn forge(rng: &mut Stream, changes: &mut Vec<Change>) {
+fn forge_changes(rng: &mut Stream, changes: &mut Vec<Change>) {
     let swap_index = below(rng, changes.len());
     // Half of the forgeries hit one of the first two changes.
     let index = if rng.chance(1, 2) { swap_index.min(1) } else { below(rng, changes.len()) };

@@ -37,7 +37,7 @@ pub(super) fn check_double_crashes(run: &mut Run, disk: &SimFolder) {
         *pick(&mut run.probe_rng, &[Operation::NextStep, Operation::InstallSnapshot, append, append]);
     let mut history = run.history.clone();
     // A new process knows nothing of a snapshot that was saved but not used yet.
-    history.model.take_saved_snapshot();
+    history.model.take_snapshot_to_save();
     crash_at_each_point(run, disk, &history, &[first_operation, Operation::Compact])
         .expect("a crash does not damage a store");
 }
@@ -60,9 +60,8 @@ fn crash_at_each_point(
         copy.settle();
         match *operation {
             Operation::NextStep => history.perform_next_step(&mut store)?,
-            Operation::Append { bytes } => {
-                history.append(&mut store, Appends { count: 1, bytes_each: bytes })?
-            }
+            Operation::Append { bytes } => history
+                .append_to_quiet_partition(&mut store, Appends { batch_count: 1, bytes_each: bytes })?,
             Operation::InstallSnapshot => history.install_snapshot(&mut store, EMPTY_STATE_BYTES)?,
             Operation::Compact => {
                 store.tidy()?;
@@ -90,7 +89,7 @@ fn check_missing_segment(run: &Run, disk: &SimFolder, history: &History) {
     for name in layout::segment_names(disk).iter().rev().skip(1) {
         run.print_event(format_args!("a copy loses {name}"));
         let copy = disk.duplicate();
-        layout::remove(&copy, name);
+        layout::remove_durably(&copy, name);
         if let Ok(recovered) = open_store(ReadOnly(copy)).and_then(|mut store| store.recover()) {
             history.clone().check_recovered_state(&recovered);
         }

@@ -139,7 +139,7 @@ impl Faults {
     ) {
         let fault = *pick(&mut run.rng, &self.enabled_kinds);
         let Some((name, offset)) = random_target(run, disk, fault) else { return };
-        let Some(content) = disk.content(&name) else { return };
+        let Some(content) = disk.durable_content(&name) else { return };
         let damageable_end = if name == newest_segment { last_write_offset } else { content.len() };
         let destroys_last_write =
             name == newest_segment && matches!(fault, Fault::TruncatedFile | Fault::DeletedFile);
@@ -149,7 +149,7 @@ impl Faults {
         let rng = &mut run.rng;
         let overwrite = |bytes: &[u8]| {
             let length = bytes.len().min(damageable_end - offset);
-            layout::overwrite(disk, &name, offset, &bytes[..length]);
+            layout::overwrite_durably(disk, &name, offset, &bytes[..length]);
         };
         match fault {
             Fault::PayloadBit | Fault::AnyBit => {
@@ -178,14 +178,14 @@ impl Faults {
             Fault::WrongContent => {
                 let segment_names = layout::segment_names(disk);
                 let source_name = pick(rng, &segment_names);
-                overwrite(&disk.content(source_name).unwrap_or_default());
+                overwrite(&disk.durable_content(source_name).unwrap_or_default());
             }
-            Fault::UnreadableSector => disk.lose_sector(&name, offset),
+            Fault::UnreadableSector => disk.make_sector_unreadable(&name, offset),
             Fault::TruncatedFile => {
                 let mut file = disk.attach().open(&name).expect("the file exists");
                 file.set_length(to_u64(offset)).and_then(|()| file.sync()).expect("the file does not grow");
             }
-            Fault::DeletedFile => layout::remove(disk, &name),
+            Fault::DeletedFile => layout::remove_durably(disk, &name),
         }
         // Completes the pending changes of the disk.
         disk.settle();
@@ -219,7 +219,7 @@ fn random_target(run: &mut Run, disk: &SimFolder, fault: Fault) -> Option<(Strin
         let live_batches = run.history.live_batches();
         let (_, batch) = pick_if_any(rng, &live_batches)?;
         let spared_segment_count = 0;
-        let (name, batch_start) = disk.locate(&batch.records, spared_segment_count)?;
+        let (name, batch_start) = disk.locate_in_log(&batch.records, spared_segment_count)?;
         let payload_bytes = batch.records.len();
         return Some((name, batch_start + below(rng, payload_bytes)));
     }
@@ -228,7 +228,7 @@ fn random_target(run: &mut Run, disk: &SimFolder, fault: Fault) -> Option<(Strin
     // The names of quarantined files begin with `damaged`.
     names.retain(|name| name.contains(name_pattern) && !name.starts_with("damaged"));
     let name = pick_if_any(rng, &names)?.clone();
-    let content = disk.content(&name)?;
+    let content = disk.durable_content(&name)?;
     let record_ranges = layout::record_ranges(&content);
     // The draw has one extra outcome, `None`, for a fault that is not aimed at a record.
     let record = record_ranges.get(below(rng, record_ranges.len() + 1));

@@ -15,7 +15,7 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::WallSeconds;
 
-use crate::cluster::storage::resumed::has_same_extents;
+use crate::cluster::storage::resumed::has_same_log_summaries;
 use crate::cluster::storage::suite::{Step, StoreModel, perform_step};
 
 /// A partition that the random operations never change, because they use another topic. So its batches grow old.
@@ -33,10 +33,10 @@ const BATCH_TIMESTAMP: WallSeconds = WallSeconds(1);
 /// Record batches with their partitions, in the order of the partitions and offsets.
 pub(super) type Batches = Vec<(PartitionId, Batch)>;
 
-/// The batches that [`History::append`] writes.
+/// The batches that [`History::append_to_quiet_partition`] writes.
 #[derive(Clone, Copy)]
 pub(super) struct Appends {
-    pub(super) count: u64,
+    pub(super) batch_count: u64,
     /// Approximate size of each batch.
     pub(super) bytes_each: usize,
 }
@@ -99,9 +99,13 @@ impl History {
     }
 
     /// Appends batches to the quiet partition, in one write.
-    pub(super) fn append(&mut self, store: &mut impl Storage, appends: Appends) -> Result<(), StorageError> {
-        let Appends { count, bytes_each } = appends;
-        let log_end = self.model.records.get(QUIET_PARTITION).map(|log| log.end()).unwrap_or_default();
+    pub(super) fn append_to_quiet_partition(
+        &mut self,
+        store: &mut impl Storage,
+        appends: Appends,
+    ) -> Result<(), StorageError> {
+        let Appends { batch_count: count, bytes_each } = appends;
+        let log_end = self.model.partition_logs.get(QUIET_PARTITION).map(|log| log.end()).unwrap_or_default();
         let append_change = |batch_number| {
             // Each batch has one record.
             let first_offset = log_end.plus(batch_number);
@@ -130,7 +134,7 @@ impl History {
         state_bytes: usize,
     ) -> Result<(), StorageError> {
         // The installed snapshot supersedes one that was saved but not used yet.
-        self.model.take_saved_snapshot();
+        self.model.take_snapshot_to_save();
         let Durable { snapshot, hard_state, .. } = &self.model.durable;
         let previous_snapshot = snapshot.clone().expect("the node is a member");
         let position = Position {
@@ -160,13 +164,13 @@ impl History {
     fn matches_model(&self, recovered: &Durable) -> bool {
         let without_partitions = |durable: &Durable| Durable { logs: Logs::default(), ..durable.clone() };
         without_partitions(recovered) == without_partitions(&self.model.durable)
-            && has_same_extents(recovered, &self.model.durable.logs)
+            && has_same_log_summaries(recovered, &self.model.durable.logs)
     }
 
     /// Returns the batches that are not deleted.
     pub(super) fn live_batches(&self) -> Batches {
         let mut live_batches = Vec::new();
-        for (partition, log) in self.model.records.iter() {
+        for (partition, log) in self.model.partition_logs.iter() {
             let has_live_records = log.start() < log.end();
             if has_live_records {
                 let batches = log.batches().map(|stored| stored.batch(stored.records.clone()));
@@ -179,7 +183,7 @@ impl History {
     /// Returns the batches in `from..until` as their leader wrote them, even if this node has truncated one in the middle.
     pub(super) fn original_batches(&self, partition: PartitionId, from: Offset, until: Offset) -> Vec<Batch> {
         let unlimited_read = Read { partition, from, until, bytes: usize::MAX };
-        let stored_batches = self.model.records.read(&unlimited_read);
+        let stored_batches = self.model.partition_logs.read(&unlimited_read);
         stored_batches
             .iter()
             .map(|batch| self.appended_batches[&(partition, batch.epoch, batch.first)].clone())
@@ -202,14 +206,14 @@ impl History {
         assert!(
             surviving_batches.eq(found_batches),
             "a full read returns {:?}, not {:?}",
-            describe(read_batches),
-            describe(&live_batches)
+            describe_batches(read_batches),
+            describe_batches(&live_batches)
         );
     }
 }
 
 /// Returns the partition, the offsets and the size of each batch, for a failure message.
-fn describe(batches: &Batches) -> Vec<String> {
+fn describe_batches(batches: &Batches) -> Vec<String> {
     batches
         .iter()
         .map(|(id, batch)| format!("{id} {}..{} in {} bytes", batch.first, batch.end(), batch.records.len()))
@@ -222,7 +226,7 @@ pub(super) fn is_gap(batch: &Batch) -> bool {
 }
 
 /// Recovers a store, and reads all of its batches.
-pub(super) fn read_all(store: &mut impl Storage) -> Result<Batches, StorageError> {
+pub(super) fn recover_and_read_all(store: &mut impl Storage) -> Result<Batches, StorageError> {
     let logs = store.recover()?.logs;
     read_logs(store, &logs)
 }

@@ -46,7 +46,7 @@ pub(super) fn names_with_prefix(folder: &SimFolder, prefix: &str) -> Vec<String>
 }
 
 /// Durably overwrites a part of a file, so that no crash undoes it.
-pub(super) fn overwrite(folder: &SimFolder, name: &str, offset: usize, bytes: &[u8]) {
+pub(super) fn overwrite_durably(folder: &SimFolder, name: &str, offset: usize, bytes: &[u8]) {
     let mut file = folder.attach().open(name).expect("the file exists");
     // The limit on free space does not apply to damage, even if that fills a hole in the file.
     let result = folder.without_space_limit(|| file.write(to_u64(offset), bytes));
@@ -55,7 +55,7 @@ pub(super) fn overwrite(folder: &SimFolder, name: &str, offset: usize, bytes: &[
 }
 
 /// Durably deletes a file.
-pub(super) fn remove(folder: &SimFolder, name: &str) {
+pub(super) fn remove_durably(folder: &SimFolder, name: &str) {
     folder.attach().remove(name).and_then(|()| folder.attach().sync()).expect("the directory is writable");
     folder.settle();
 }
@@ -87,7 +87,7 @@ pub(super) fn remove_seals(folder: &SimFolder) {
     let seal_prefix = seal_prefix();
     let mut previous_checksum = [0; 4];
     for name in segment_names(folder) {
-        let mut bytes = folder.content(&name).expect("the file is listed").to_vec();
+        let mut bytes = folder.durable_content(&name).expect("the file is listed").to_vec();
         let number_and_salt = bytes[NUMBER_AND_SALT].to_vec();
         for record_range in record_ranges(&bytes) {
             let record_offset = to_u64(record_range.start).to_le_bytes();
@@ -112,10 +112,10 @@ pub(super) fn remove_seals(folder: &SimFolder) {
             header[HEADER_CHECKSUM].copy_from_slice(&header_checksum);
             previous_checksum = record_checksum;
         }
-        overwrite(folder, &name, 0, &bytes);
+        overwrite_durably(folder, &name, 0, &bytes);
     }
     // The checkpoint describes the log as it was before the rewrite.
-    remove(folder, "checkpoint");
+    remove_durably(folder, "checkpoint");
 }
 
 /// Returns the first bytes of each seal, which is encoded as the high watermark of a partition that cannot exist.

@@ -33,5 +33,5 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let mut run = Run::new(seed, verbose);
     let simulate = if seed.is_multiple_of(10) { redb_store::simulate } else { segments::simulate };
     let violation = catch_panic(|| simulate(&mut run)).err();
-    Outcome { marks: run.marks.including(Mark::ALL), violation, ..Outcome::default() }
+    Outcome { marks: run.marks.with_unreached(Mark::ALL), violation, ..Outcome::default() }
 }

@@ -11,7 +11,7 @@ use rivven_cluster::partition::replica::io::Batch;
 use rivven_cluster::primitives::to_u64;
 
 use super::faults::{Faults, Severity};
-use super::history::{read_all, read_logs};
+use super::history::{read_logs, recover_and_read_all};
 use super::marks::Mark;
 use super::run::Run;
 use super::{backups, layout};
@@ -37,7 +37,7 @@ pub(super) fn run_random_tool(run: &mut Run, disk: &SimFolder, faults: &Faults) 
     let disk_copy = disk.duplicate();
     if run.rng.chance(1, 3) {
         // The tool then has to replay all segments.
-        layout::remove(&disk_copy, "checkpoint");
+        layout::remove_durably(&disk_copy, "checkpoint");
     }
     run.print_event(format_args!("an operator inspects {:?}", layout::file_names(&disk_copy)));
     // A verification is twice as likely as each other check. The first two checks handle their errors themselves.
@@ -79,7 +79,7 @@ fn check_partial_copy(run: &mut Run, disk_copy: &SimFolder) {
     let segment_names = layout::segment_names(disk_copy);
     let missing_count = 1 + below(&mut run.rng, segment_names.len());
     for name in &segment_names[..missing_count] {
-        layout::remove(disk_copy, name);
+        layout::remove_durably(disk_copy, name);
     }
     let snapshot_names = layout::names_with_prefix(disk_copy, "snapshot-");
     // Without a snapshot, what remains could rightly pass for a new store.
@@ -90,7 +90,7 @@ fn check_partial_copy(run: &mut Run, disk_copy: &SimFolder) {
     let has_spare_segment = !layout::names_with_prefix(disk_copy, "spare-").is_empty();
     if has_spare_segment && run.rng.chance(1, 4) {
         for name in snapshot_names {
-            layout::remove(disk_copy, &name);
+            layout::remove_durably(disk_copy, &name);
         }
     }
     run.print_event(format_args!("only {:?} were copied", layout::file_names(disk_copy)));
@@ -109,14 +109,15 @@ fn check_salvage(run: &mut Run, disk: &SimFolder, faults: &Faults, quarantine_pr
                 let original_name = &name[quarantine_prefix.len()..];
                 let may_be_damaged = faults.worst_severity >= Severity::OutlastsScrub
                     || faults.faults_by_file.contains_key(original_name);
-                let is_empty = layout::record_ranges(&disk.content(&name).unwrap_or_default()).is_empty();
+                let is_empty =
+                    layout::record_ranges(&disk.durable_content(&name).unwrap_or_default()).is_empty();
                 assert!(may_be_damaged || is_empty, "a salvage finds nothing, although {name} is intact");
             }
             return;
         }
         Err(error) => return faults.assert_explains(&error, Severity::FailsStart),
     };
-    let read_batches = match read_all(&mut salvage) {
+    let read_batches = match recover_and_read_all(&mut salvage) {
         Ok(read_batches) => read_batches,
         Err(error) => return faults.assert_explains(&error, Severity::FailsStart),
     };

@@ -5,7 +5,7 @@ use rivven_cluster::node::WriteBatch;
 use rivven_cluster::partition::upkeep::Upkeep;
 
 use super::faults::{Faults, Severity};
-use super::history::read_all;
+use super::history::recover_and_read_all;
 use super::layout;
 use super::offline::{NO_QUARANTINE_PREFIX, open_store};
 use super::run::{Run, pick_if_any};
@@ -39,7 +39,7 @@ fn check_log_ending_in_gap(copy: &SimFolder) -> Result<(), StorageError> {
         return Ok(());
     };
     for name in &segment_names[gap_position + 1..] {
-        layout::remove(copy, name);
+        layout::remove_durably(copy, name);
     }
     assert!(open_store(copy.attach()).is_err(), "a log that ends with a gap starts");
     let salvage = Salvage::read(ReadOnly(copy.attach()), &owner(), NO_QUARANTINE_PREFIX);
@@ -53,7 +53,7 @@ fn check_corruption_during_salvage(run: &mut Run, copy: &SimFolder) -> Result<()
     let mut salvage = Salvage::read(ReadOnly(copy.attach()), &owner(), NO_QUARANTINE_PREFIX)?;
     let segment_names = layout::segment_names(copy);
     corrupt_random_file(run, copy, &segment_names);
-    match read_all(&mut salvage) {
+    match recover_and_read_all(&mut salvage) {
         Ok(read_batches) => {
             assert!(read_batches == run.history.live_batches(), "a salvage returns damaged records")
         }
@@ -69,7 +69,7 @@ fn check_scrub_on_failing_disk(run: &mut Run, copy: &SimFolder) -> Result<(), St
     if is_disk_full {
         // The store could otherwise write into the spare files that it keeps for new segments.
         for name in layout::names_with_prefix(copy, "spare-") {
-            layout::remove(copy, &name);
+            layout::remove_durably(copy, &name);
         }
         copy.limit_free_space(Some(0));
     }
@@ -86,7 +86,7 @@ fn check_scrub_on_failing_disk(run: &mut Run, copy: &SimFolder) -> Result<(), St
     let result = scrub_and_write(&mut store, segment_names.len() + EXTRA_SCRUB_STEPS);
     assert!(is_disk_full || result.is_err(), "a failed sync is not reported");
     if result.is_ok() {
-        run.history.check_batches(&read_all(&mut store)?);
+        run.history.check_batches(&recover_and_read_all(&mut store)?);
     }
     Ok(())
 }
@@ -102,11 +102,11 @@ fn scrub_and_write(store: &mut impl Storage, step_count: usize) -> Result<(), St
 /// Overwrites the body of a record in one of these files. If the file has no records, overwrites its second half.
 fn corrupt_random_file(run: &mut Run, copy: &SimFolder, names: &[String]) {
     let name = pick(&mut run.probe_rng, names);
-    let bytes = copy.content(name).unwrap_or_default();
+    let bytes = copy.durable_content(name).unwrap_or_default();
     let records = layout::record_ranges(&bytes);
     let range = match pick_if_any(&mut run.probe_rng, &records) {
         Some(record) => record.start + layout::RECORD_HEADER_BYTES..record.end,
         None => bytes.len() / 2..bytes.len(),
     };
-    layout::overwrite(copy, name, range.start, &vec![0xff; range.len()]);
+    layout::overwrite_durably(copy, name, range.start, &vec![0xff; range.len()]);
 }

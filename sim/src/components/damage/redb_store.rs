@@ -27,7 +27,7 @@ const DISTINCTIVE_BATCH_BYTES: usize = 32;
 const UNLIMITED_BYTES: usize = usize::MAX;
 
 /// Appends that hold more data than redb's page cache.
-const CACHE_FILLING_APPENDS: Appends = Appends { count: 400, bytes_each: 30_000 };
+const CACHE_FILLING_APPENDS: Appends = Appends { batch_count: 400, bytes_each: 30_000 };
 /// Number of copies of a stopped store that each get one damaged row.
 const DAMAGED_COPY_COUNT: usize = 4;
 
@@ -88,7 +88,7 @@ fn check_repair(run: &mut Run, device: &Device, store: &mut RedbStorage) -> Resu
     let Some((partition, batch)) = pick_if_any(&mut run.rng, &live_batches).cloned() else {
         return Ok(());
     };
-    let log_start = run.history.model.records.get(partition).expect("the batch is live").start();
+    let log_start = run.history.model.partition_logs.get(partition).expect("the batch is live").start();
     if run.rng.chance(1, 2) {
         // Truncate the log after the first live record of the batch, so that the store holds only a part of the batch.
         let first_live_offset = batch.first.max(log_start);
@@ -105,7 +105,7 @@ fn check_repair(run: &mut Run, device: &Device, store: &mut RedbStorage) -> Resu
     match store.read(&read) {
         Ok(read_batches) => {
             assert!(
-                run.history.model.records.read(&read).starts_with(&read_batches),
+                run.history.model.partition_logs.read(&read).starts_with(&read_batches),
                 "a read returns other batches"
             )
         }
@@ -143,8 +143,8 @@ fn corrupt_each_occurrence(device: &Device, pattern: &[u8]) {
 
 /// Writes and reads enough batches of another partition to displace all other pages from the cache.
 fn evict_cache(run: &mut Run, store: &mut RedbStorage) -> Result<(), StorageError> {
-    run.history.append(store, CACHE_FILLING_APPENDS)?;
-    let log_end = run.history.model.records.get(QUIET_PARTITION).expect("it was just written").end();
+    run.history.append_to_quiet_partition(store, CACHE_FILLING_APPENDS)?;
+    let log_end = run.history.model.partition_logs.get(QUIET_PARTITION).expect("it was just written").end();
     store.read(&Read {
         partition: QUIET_PARTITION,
         from: Offset::default(),

@@ -26,7 +26,7 @@ type Store = SegmentStorage<SimFolder>;
 
 /// Which of the damaged batches that a scrub finds are repaired.
 #[derive(Clone, Copy, Eq, PartialEq)]
-enum Repairs {
+enum RepairScope {
     All,
     RandomHalf,
 }
@@ -75,9 +75,9 @@ pub(super) fn simulate(run: &mut Run) {
         let crash_mode = *pick(&mut host.run.rng, &[CrashMode::Killed, CrashMode::Torn, CrashMode::Lost]);
         // The process crashes, after a random prefix of its pending disk operations.
         host.disk.cut(crash_mode, &mut host.run.rng);
-        if host.run.rng.chance(1, 3) && host.disk.content("checkpoint").is_some() {
+        if host.run.rng.chance(1, 3) && host.disk.durable_content("checkpoint").is_some() {
             host.run.print_event(format_args!("the checkpoint is lost"));
-            layout::remove(&host.disk, "checkpoint");
+            layout::remove_durably(&host.disk, "checkpoint");
         }
     }
 }
@@ -96,7 +96,9 @@ impl Host<'_> {
         for _ in 0..step_count {
             self.run.history.perform_next_step(&mut store)?;
             if self.run.rng.chance(1, 5) {
-                self.run.history.append(&mut store, Appends { count: 2, bytes_each: 600 })?;
+                self.run
+                    .history
+                    .append_to_quiet_partition(&mut store, Appends { batch_count: 2, bytes_each: 600 })?;
             }
             self.make_durable();
         }
@@ -105,7 +107,9 @@ impl Host<'_> {
             self.run.history.install_snapshot(&mut store, LARGE_STATE_BYTES)?;
             self.finish_scrub_pass(&mut store)?;
             self.run.history.install_snapshot(&mut store, EMPTY_STATE_BYTES)?;
-            self.run.history.append(&mut store, Appends { count: 4, bytes_each: 300 * 1024 })?;
+            self.run
+                .history
+                .append_to_quiet_partition(&mut store, Appends { batch_count: 4, bytes_each: 300 * 1024 })?;
         }
         self.make_durable();
         if self.faults.lacks_seals {
@@ -147,20 +151,23 @@ impl Host<'_> {
         self.run.history.check_recovered_state(&recovered);
         self.make_durable();
         // The model discards a snapshot that the previous process saved without using it, as the new process does.
-        self.run.history.model.take_saved_snapshot();
+        self.run.history.model.take_snapshot_to_save();
         self.run.marks.add_if(Mark::StartedWithDamage, recovered.logs.damage().is_some());
         Some(store)
     }
 
     /// Performs random operations. The crash that ends the process can interrupt the last one.
     fn run_operations(&mut self, store: &mut Store) -> Result<(), StorageError> {
-        let newest_content = self.disk.content(&self.newest_segment_name()).unwrap_or_default();
+        let newest_content = self.disk.durable_content(&self.newest_segment_name()).unwrap_or_default();
         let is_newest_empty = layout::record_ranges(&newest_content).is_empty();
         if is_newest_empty && self.run.rng.chance(1, 2) {
             self.run.print_event(format_args!(
                 "a batch is too large for the empty segment that a crash has left"
             ));
-            self.run.history.append(store, Appends { count: 1, bytes_each: newest_content.len() })?;
+            self.run.history.append_to_quiet_partition(
+                store,
+                Appends { batch_count: 1, bytes_each: newest_content.len() },
+            )?;
         }
         let operation_count = self.run.rng.below(40);
         for _ in 0..operation_count {
@@ -170,7 +177,7 @@ impl Host<'_> {
             match self.run.rng.below(40) {
                 0..5 => self.inject_damage(store)?,
                 5..17 => {
-                    self.run_scrub_step(store, Repairs::RandomHalf)?;
+                    self.run_scrub_step(store, RepairScope::RandomHalf)?;
                 }
                 17..20 => self.read_records(store),
                 20 | 21 => self.offer_random_repair(store)?,
@@ -203,7 +210,7 @@ impl Host<'_> {
     /// Appends a batch whose size is a power of two, from 64 bytes to 8 KiB.
     fn append_random_batch(&mut self, store: &mut Store) -> Result<(), StorageError> {
         let bytes_each = 64 << self.run.rng.below(8);
-        self.run.history.append(store, Appends { count: 1, bytes_each })
+        self.run.history.append_to_quiet_partition(store, Appends { batch_count: 1, bytes_each })
     }
 
     fn lift_space_limit(&self) {
@@ -217,12 +224,12 @@ impl Host<'_> {
     }
 
     fn inject_damage(&mut self, store: &mut Store) -> Result<(), StorageError> {
-        let content_before = self.disk.content(&self.newest_segment_name()).unwrap_or_default();
+        let content_before = self.disk.durable_content(&self.newest_segment_name()).unwrap_or_default();
         // Damage to the last write would look like a torn write. So an empty write is added, which the fault spares.
         store.write(&WriteBatch::default())?;
         self.disk.settle();
         let segment_name = self.newest_segment_name();
-        let content_after = self.disk.content(&segment_name).unwrap_or_default();
+        let content_after = self.disk.durable_content(&segment_name).unwrap_or_default();
         // The empty write begins in the aligned block with the first changed byte.
         let unchanged_bytes = content_before
             .iter()
@@ -265,7 +272,7 @@ impl Host<'_> {
     /// Scrubs until the current pass ends, and repairs all that it finds.
     fn finish_scrub_pass(&mut self, store: &mut Store) -> Result<(), StorageError> {
         loop {
-            let ends_pass = self.run_scrub_step(store, Repairs::All)?;
+            let ends_pass = self.run_scrub_step(store, RepairScope::All)?;
             if ends_pass {
                 return Ok(());
             }
@@ -273,7 +280,7 @@ impl Host<'_> {
     }
 
     /// Does a step of the scrub, and repairs all or some of what it finds. Returns whether it has ended a pass.
-    fn run_scrub_step(&mut self, store: &mut Store, repair_scope: Repairs) -> Result<bool, StorageError> {
+    fn run_scrub_step(&mut self, store: &mut Store, repair_scope: RepairScope) -> Result<bool, StorageError> {
         let UpkeepResult::Scrubbed(report) = store.upkeep(&Upkeep::Scrub)? else {
             panic!("the log declines a scrub")
         };
@@ -284,7 +291,7 @@ impl Host<'_> {
         );
         for (partition, offsets) in report.damaged {
             let mut batches = self.run.history.original_batches(partition, offsets.start, offsets.end);
-            if repair_scope == Repairs::RandomHalf {
+            if repair_scope == RepairScope::RandomHalf {
                 batches.retain(|_| self.run.rng.chance(1, 2));
             }
             let result = store.upkeep(&Upkeep::Repair { partition, batches })?;
@@ -297,7 +304,7 @@ impl Host<'_> {
             );
             // The snapshot in use is saved again. That replaces any newer one that is not in use yet, so the model drops it, too.
             let model = &mut self.run.history.model;
-            model.take_saved_snapshot();
+            model.take_snapshot_to_save();
             store.save(model.durable.snapshot.as_ref().expect("the node is a member"))?;
         }
         if report.wants_snapshot {

@@ -28,7 +28,7 @@ use super::host::Host;
 use super::marks::Mark;
 use super::rows::{EMPTY_CHAIN, random_command};
 use crate::components::MarkCounts;
-use crate::components::driver::{Driver, Processes, Work, recipient, three_node_ids};
+use crate::components::driver::{Driver, Processes, Work, node_id_of_peer, three_node_ids};
 use crate::kit::runtime::choice::{below, pick};
 use crate::kit::runtime::panics::catch_panic;
 
@@ -46,7 +46,7 @@ const BURST_INTERVAL_MILLIS: u64 = 100;
 
 /// The random commands that [`Cluster::propose_commands`] proposes.
 #[derive(Clone, Copy)]
-pub(super) struct Commands {
+pub(super) struct CommandLoad {
     pub(super) count: u64,
     /// Approximate maximum size of each command.
     pub(super) bytes_max: u64,
@@ -101,8 +101,8 @@ impl Cluster {
     pub(super) fn bootstrap(&mut self) {
         self.hosts = Host::random_hosts(&mut self.rng).map(|host| (host.id, host)).into();
         self.heal();
-        self.propose_commands(Commands { count: 40, bytes_max: 1000 });
-        self.run_up_to_millis(3000);
+        self.propose_commands(CommandLoad { count: 40, bytes_max: 1000 });
+        self.run_at_most_millis(3000);
         self.heal();
     }
 
@@ -118,12 +118,12 @@ impl Cluster {
             let mut disk = host.disk.state();
             disk.capacity_bytes = None;
             disk.changes_until_crash = None;
-            disk.install_changes_until_crash = None;
+            disk.changes_until_crash_in_install = None;
             disk.is_unreadable = false;
             last_old_index = last_old_index.max(disk.committed.rows.summary().index);
         }
         // All hosts share one history.
-        let chain_history = Arc::clone(&self.hosts[&three_node_ids()[0]].history);
+        let chain_history = Arc::clone(&self.hosts[&three_node_ids()[0]].chain_history);
         for _ in 0..CONVERGENCE_TIMEOUT_SECONDS {
             for id in three_node_ids() {
                 self.start(id);
@@ -136,12 +136,16 @@ impl Cluster {
                     return;
                 }
             } else {
-                self.propose_commands(Commands { count: 1, bytes_max: 10 });
+                self.propose_commands(CommandLoad { count: 1, bytes_max: 10 });
             }
             self.run_for(Duration::from_secs(1));
         }
         let node_states = self.processes.running.values().map(|process| {
-            (process.machine.lacks_state(), process.machine.standing(), process.machine.indexes())
+            (
+                process.node_machine.lacks_state(),
+                process.node_machine.standing(),
+                process.node_machine.indexes(),
+            )
         });
         panic!("the nodes do not converge: {:?}", Vec::from_iter(node_states));
     }
@@ -162,7 +166,7 @@ impl Cluster {
         let node = match host.start_node(&mut self.rng, self.processes.now) {
             Ok(node) => node,
             Err(error) => {
-                assert!(host.disk.state().has_failed, "node {id} does not start: {error}");
+                assert!(host.disk.state().has_failed_change, "node {id} does not start: {error}");
                 // The disk may have been full, so the next attempt gets unlimited space.
                 host.disk.state().capacity_bytes = None;
                 self.crash(id);
@@ -171,7 +175,7 @@ impl Cluster {
         };
         self.processes.start(id, NodeMachine::new(node));
         self.served_indexes.insert(id, LogIndex::default());
-        self.processes.connect(id);
+        self.processes.connect_to_peers(id);
     }
 
     pub(super) fn crash(&mut self, id: NodeId) {
@@ -188,7 +192,7 @@ impl Cluster {
     }
 
     /// Proposes random commands to each leader, in bursts.
-    pub(super) fn propose_commands(&mut self, commands: Commands) {
+    pub(super) fn propose_commands(&mut self, commands: CommandLoad) {
         for id in self.processes.leaders() {
             for command_number in 0..commands.count {
                 let command = random_command(&mut self.rng, commands.bytes_max);
@@ -215,7 +219,7 @@ impl Cluster {
     }
 
     /// Lets time pass. It may stop early while a node installs a copy, so that the next fault hits the installation.
-    pub(super) fn run_up_to_millis(&mut self, millis: u64) {
+    pub(super) fn run_at_most_millis(&mut self, millis: u64) {
         self.run_until(Duration::from_millis(millis), |cluster| {
             for host in cluster.hosts.values() {
                 let is_installing = take(&mut host.disk.state().has_read_spool);
@@ -265,7 +269,7 @@ impl Cluster {
 
     /// Delivers a message. A fault may change the payload or the sender of a transfer message.
     fn send(&mut self, mut from: NodeId, peer: &Peer, mut message: Message) {
-        let Some(to) = recipient(peer) else {
+        let Some(to) = node_id_of_peer(peer) else {
             assert!(!matches!(message, Message::Transfer(_)), "a stranger gets the state");
             return;
         };
@@ -315,7 +319,7 @@ impl Cluster {
             return;
         };
         let last_recorded_chain =
-            lock(&self.hosts[&id].history).range(..=index).next_back().map(|(_, chain)| *chain);
+            lock(&self.hosts[&id].chain_history).range(..=index).next_back().map(|(_, chain)| *chain);
         let expected_chain = last_recorded_chain.unwrap_or(EMPTY_CHAIN);
         assert_eq!(
             *answer,
@@ -333,11 +337,11 @@ impl Cluster {
         self.print_event(format_args!("node {id}: {event:?}"));
         match event {
             Event::Halted { reason } => {
-                assert!(self.hosts[&id].disk.state().has_failed, "node {id} halts: {reason}");
+                assert!(self.hosts[&id].disk.state().has_failed_change, "node {id} halts: {reason}");
                 self.crash(id);
             }
             Event::DatabaseUnreadable { reason, .. } => {
-                let has_failed = self.hosts[&id].disk.state().has_failed;
+                let has_failed = self.hosts[&id].disk.state().has_failed_change;
                 assert!(
                     has_failed || reason == UNREADABLE_ERROR,
                     "node {id} cannot read its database: {reason}"
@@ -363,7 +367,7 @@ impl Driver for Cluster {
     #[expect(clippy::wildcard_enum_match_arm, reason = "a driver may ignore the other outputs")]
     fn handle_output(&mut self, id: NodeId, output: NodeOutput) {
         match output {
-            NodeOutput::Store(task) => self.schedule(id, STORE_TASK_MILLIS, Work::Task(task)),
+            NodeOutput::Store(task) => self.schedule(id, STORE_TASK_MILLIS, Work::StoreTask(task)),
             NodeOutput::Job(job) => {
                 let are_job_faults_enabled = self.step_during_read.is_some();
                 let is_stalled = are_job_faults_enabled && self.rng.chance(1, 4000);

@@ -28,7 +28,7 @@ pub(super) struct RowDatabase {
     pub(super) disk: Disk,
     /// The tables with the changes that are not committed yet.
     pub(super) transaction: Tables,
-    pub(super) history: ChainHistory,
+    pub(super) chain_history: ChainHistory,
     /// Highest version of the state machine that this node supports.
     pub(super) version_max: u16,
     pub(super) copy_method: CopyMethod,
@@ -40,9 +40,9 @@ pub(super) struct RowDatabase {
 
 impl RowDatabase {
     /// Compares the hash chain with that of other nodes at the same index. Returns the chain, encoded like the answer to a query.
-    fn check_chain(&self) -> Bytes {
+    fn check_and_encode_chain(&self) -> Bytes {
         let summary = self.transaction.rows.summary();
-        let recorded_chain = *lock(&self.history).entry(summary.index).or_insert(summary.chain);
+        let recorded_chain = *lock(&self.chain_history).entry(summary.index).or_insert(summary.chain);
         assert_eq!(summary.chain, recorded_chain, "the histories differ at index {}", summary.index);
         codec::encode(&Some(summary.chain)).into()
     }
@@ -67,7 +67,7 @@ impl Database for RowDatabase {
         );
         self.transaction.rows.apply_command(context, command);
         self.transaction.padding_bytes = self.padding_bytes;
-        Ok(self.check_chain())
+        Ok(self.check_and_encode_chain())
     }
 
     /// Records an upgrade to the version in `context`.
@@ -89,7 +89,7 @@ impl Database for RowDatabase {
 
     fn deadline_reached(&mut self, context: &Context) -> DatabaseResult<()> {
         self.transaction.rows.fire_timer(context);
-        self.check_chain();
+        self.check_and_encode_chain();
         Ok(())
     }
 
@@ -113,7 +113,7 @@ impl Database for RowDatabase {
         // The database holds the only reference if no view is open.
         assert_eq!(Arc::strong_count(&self.open_views), 1, "a file is installed while a view is open");
         let mut disk = self.disk.state();
-        disk.count_change(NO_GROWTH)?;
+        disk.check_and_count_change(NO_GROWTH)?;
         if disk.ignores_installs {
             return Ok(());
         }

@@ -56,11 +56,11 @@ pub(super) struct DiskState {
     /// Number of changes that succeed before the process crashes. `None` if no crash is planned.
     pub(super) changes_until_crash: Option<u64>,
     /// The value that `changes_until_crash` gets when the installation of a copy begins, unless a crash is already planned.
-    pub(super) install_changes_until_crash: Option<u64>,
+    pub(super) changes_until_crash_in_install: Option<u64>,
     /// Whether the spool was read, which means that a copy is being installed.
     pub(super) has_read_spool: bool,
     /// Whether a change has failed, which permits the node to halt.
-    pub(super) has_failed: bool,
+    pub(super) has_failed_change: bool,
     /// Whether reads of the database fail.
     pub(super) is_unreadable: bool,
     /// Whether the next write to a file is corrupted.
@@ -91,20 +91,20 @@ impl DiskState {
 
     pub(super) fn commit(&mut self, tables: Tables, must_sync: bool) -> io::Result<()> {
         let growth_bytes = tables.size_bytes().saturating_sub(self.committed.size_bytes());
-        self.count_change(growth_bytes)?;
+        self.check_and_count_change(growth_bytes)?;
         self.committed = Arc::new(tables);
         if must_sync {
-            self.count_change(NO_GROWTH)?;
+            self.check_and_count_change(NO_GROWTH)?;
             self.synced = Arc::clone(&self.committed);
         }
         Ok(())
     }
 
     /// Counts a change toward a planned crash. Fails if the crash is due, or if the disk cannot grow by `growth_bytes`.
-    pub(super) fn count_change(&mut self, growth_bytes: usize) -> io::Result<()> {
+    pub(super) fn check_and_count_change(&mut self, growth_bytes: usize) -> io::Result<()> {
         let is_crash_due = self.changes_until_crash == Some(0);
         if is_crash_due || growth_bytes > self.free_bytes() {
-            self.has_failed = true;
+            self.has_failed_change = true;
             return Err(io::Error::other("the disk is full, or has lost power"));
         }
         if let Some(remaining_changes) = &mut self.changes_until_crash {
@@ -128,7 +128,7 @@ impl Disk {
     }
 
     /// Returns a copy of the committed tables.
-    pub(super) fn tables(&self) -> Tables {
+    pub(super) fn clone_tables(&self) -> Tables {
         Tables::clone(&self.state().committed)
     }
 
@@ -158,7 +158,7 @@ impl Disk {
     /// Counts a change, and returns the state in which to make it.
     fn begin_change(&self, growth_bytes: usize) -> io::Result<MutexGuard<'_, DiskState>> {
         let mut state = self.state();
-        state.count_change(growth_bytes)?;
+        state.check_and_count_change(growth_bytes)?;
         Ok(state)
     }
 }
@@ -225,7 +225,7 @@ impl FileBytes for OpenFile {
         if self.name == SPOOL_FILE {
             state.has_read_spool = true;
             if state.changes_until_crash.is_none() {
-                state.changes_until_crash = state.install_changes_until_crash;
+                state.changes_until_crash = state.changes_until_crash_in_install;
             }
         }
         let start = to_usize(offset);

@@ -8,7 +8,7 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::state_machine::{Context, CopyMethod, DatabaseError, StateMachine as _};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::cluster::{Cluster, Commands};
+use super::cluster::{Cluster, CommandLoad};
 use super::database::ChainHistory;
 use super::disk::{Disk, SPOOL_FILE, Tables};
 use super::host::{Host, RESERVE_BYTES};
@@ -70,7 +70,7 @@ pub(super) fn run_step(cluster: &mut Cluster) {
         .processes
         .running
         .iter()
-        .find(|(_, process)| process.machine.lacks_state())
+        .find(|(_, process)| process.node_machine.lacks_state())
         .map(|(id, _)| *id);
     // A node is vulnerable while it fetches its state, or is in the middle of a slow read of its database.
     let vulnerable_node = fetching_node.or(cluster.slow_reader);
@@ -91,7 +91,7 @@ pub(super) fn run_step(cluster: &mut Cluster) {
         cluster.start(id);
     }
     let pause_ms = cluster.rng.below(2000);
-    cluster.run_up_to_millis(pause_ms);
+    cluster.run_at_most_millis(pause_ms);
     for id in three_node_ids() {
         if !cluster.processes.running.contains_key(&id) && cluster.rng.chance(1, 2) {
             rehearse_recovery(cluster, id);
@@ -106,7 +106,7 @@ fn apply_step(cluster: &mut Cluster, id: NodeId, step: Step) {
         Step::Write => {
             let count = rng.between(1, 30);
             let bytes_max = *pick(rng, &[10, 600, 2000]);
-            cluster.propose_commands(Commands { count, bytes_max });
+            cluster.propose_commands(CommandLoad { count, bytes_max });
         }
         Step::Query => {
             let query_count = *pick(rng, &[1, 1, 2, 4, 4, 40]);
@@ -117,8 +117,8 @@ fn apply_step(cluster: &mut Cluster, id: NodeId, step: Step) {
         Step::Isolate => {
             host.is_isolated = true;
             for _ in 0..2 {
-                cluster.propose_commands(Commands { count: 16, bytes_max: 1500 });
-                cluster.run_up_to_millis(1200);
+                cluster.propose_commands(CommandLoad { count: 16, bytes_max: 1500 });
+                cluster.run_at_most_millis(1200);
             }
             cluster.host_mut(id).is_isolated = false;
         }
@@ -133,7 +133,7 @@ fn apply_step(cluster: &mut Cluster, id: NodeId, step: Step) {
             let changes_max = *pick(rng, &[10, 60]);
             host.disk.state().changes_until_crash = Some(rng.below(changes_max));
         }
-        Step::CrashInInstall => host.disk.state().install_changes_until_crash = Some(rng.below(6)),
+        Step::CrashInInstall => host.disk.state().changes_until_crash_in_install = Some(rng.below(6)),
         Step::LimitSpace => {
             let free_bytes_max = *pick(rng, &[RESERVE_BYTES / 2, RESERVE_BYTES * 5]);
             let mut disk = host.disk.state();
@@ -190,7 +190,7 @@ fn damage_first_node(cluster: &mut Cluster) {
 fn rehearse_recovery(cluster: &mut Cluster, id: NodeId) {
     cluster.print_event(format_args!("an operator works on a copy of node {id}"));
     let Cluster { hosts, rng, marks, stale_disk, .. } = cluster;
-    let fork = hosts.get_mut(&id).expect("one of the three").fork(rng);
+    let fork = hosts.get_mut(&id).expect("one of the three").fork_after_crash(rng);
     if rng.chance(1, 2) {
         // A later fault can replace a database with this outdated one.
         *stale_disk = fork.disk.after_power_loss();
@@ -200,7 +200,7 @@ fn rehearse_recovery(cluster: &mut Cluster, id: NodeId) {
 
 /// Damages or replaces the database of a stopped node. If it cannot be opened, the operator deletes it.
 fn damage_database(host: &mut Host, stale_disk: &Disk, rng: &mut Stream) {
-    let mut tables = host.disk.tables();
+    let mut tables = host.disk.clone_tables();
     let mut expected_error = None;
     match rng.below(8) {
         // The journal is lost.
@@ -233,7 +233,7 @@ fn damage_database(host: &mut Host, stale_disk: &Disk, rng: &mut Stream) {
         }
         // An earlier database takes its place, with or without the files beside it.
         _ => {
-            tables = stale_disk.tables();
+            tables = stale_disk.clone_tables();
             if rng.chance(1, 2) {
                 host.disk = stale_disk.after_power_loss();
             }
@@ -244,7 +244,7 @@ fn damage_database(host: &mut Host, stale_disk: &Disk, rng: &mut Stream) {
     host.disk.state().replace_tables(tables.clone());
     assert_eq!(host.open_database().err(), expected_error);
     if expected_error.is_some() {
-        assert!(host.disk.tables() == tables, "a refused database was changed");
+        assert!(host.disk.clone_tables() == tables, "a refused database was changed");
         host.disk.state().replace_tables(Tables::default());
     }
 }
@@ -256,7 +256,7 @@ fn damage_database(host: &mut Host, stale_disk: &Disk, rng: &mut Stream) {
 fn foreign_tables(host: &Host, rng: &mut Stream) -> Tables {
     let mut foreign_host = host.clone();
     foreign_host.disk = Disk::default();
-    foreign_host.history = ChainHistory::default();
+    foreign_host.chain_history = ChainHistory::default();
     let mut state_machine = foreign_host.open_database().expect("it is new");
     let empty_snapshot = [];
     assert!(
@@ -286,5 +286,5 @@ fn foreign_tables(host: &Host, rng: &mut Stream) -> Tables {
         assert_eq!(is_applied, index < restore_index, "only a checked database applies commands");
     }
     drop(state_machine);
-    foreign_host.disk.tables()
+    foreign_host.disk.clone_tables()
 }

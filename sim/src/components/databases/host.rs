@@ -27,12 +27,12 @@ pub(super) struct Host {
     /// The disk of the database.
     pub(super) disk: Disk,
     /// The hash of all changes up to each log index, shared by the hosts. Each node compares its database with it.
-    pub(super) history: ChainHistory,
+    pub(super) chain_history: ChainHistory,
     /// The highest version of the state machine that the installed binary supports.
     pub(super) version_max: u16,
     pub(super) copy_method: CopyMethod,
     /// Whether the node has a directory for the spool, the file in which a copy of another database arrives.
-    pub(super) has_directory: bool,
+    pub(super) has_spool_directory: bool,
     /// Whether the checks accept an incomplete database, because the host had a fault or has no spool directory.
     pub(super) may_lack_state: bool,
     /// Whether the host is cut off from the network.
@@ -68,10 +68,10 @@ impl Host {
                 id,
                 raft_log: MemoryStorage::default(),
                 disk: Disk::default(),
-                history: Arc::clone(&history),
+                chain_history: Arc::clone(&history),
                 version_max: FIRST_VERSION,
                 copy_method: if copies_file { CopyMethod::File } else { CopyMethod::Rows },
-                has_directory,
+                has_spool_directory: has_directory,
                 may_lack_state: !has_directory,
                 is_isolated: false,
                 padding_bytes: if copies_file { padding_bytes } else { 0 },
@@ -83,15 +83,15 @@ impl Host {
     }
 
     /// Returns an independent copy of this host as it would be after a crash, with a disk of unlimited size.
-    pub(super) fn fork(&mut self, rng: &mut Stream) -> Host {
-        let mut history = lock(&self.history).clone();
+    pub(super) fn fork_after_crash(&mut self, rng: &mut Stream) -> Host {
+        let mut history = lock(&self.chain_history).clone();
         // After its commit index, the fork may apply other commands than the cluster, so it discards that part of the history.
         let commit_index = self.recover_log().hard_state.commit;
         history.split_off(&commit_index.next());
         let loses_power = rng.chance(1, 2);
         let disk = self.disk.after_crash(loses_power);
         disk.state().capacity_bytes = None;
-        Host { disk, history: Arc::new(Mutex::new(history)), ..self.clone() }
+        Host { disk, chain_history: Arc::new(Mutex::new(history)), ..self.clone() }
     }
 
     /// Reads the Raft state that a starting node would find.
@@ -109,7 +109,7 @@ impl Host {
     }
 
     pub(super) fn config(&self) -> Config {
-        let mut config = driver::config(self.id, self.limits);
+        let mut config = driver::node_config(self.id, self.limits);
         config.timing.heartbeat_interval = Duration::from_millis(150);
         config
     }
@@ -122,8 +122,8 @@ impl Host {
     pub(super) fn open_database(&self) -> Result<Stored, DatabaseError> {
         let database = RowDatabase {
             disk: self.disk.clone(),
-            transaction: self.disk.tables(),
-            history: Arc::clone(&self.history),
+            transaction: self.disk.clone_tables(),
+            chain_history: Arc::clone(&self.chain_history),
             version_max: self.version_max,
             copy_method: self.copy_method,
             padding_bytes: self.padding_bytes,
@@ -141,7 +141,7 @@ impl Host {
             .transfer_rate(self.transfer_rate)
             .reserve_bytes(to_u64(RESERVE_BYTES))
             .query_timeout(Duration::from_secs(2));
-        Ok(if self.has_directory { stored.folder(self.disk.clone()) } else { stored })
+        Ok(if self.has_spool_directory { stored.folder(self.disk.clone()) } else { stored })
     }
 
     pub(super) fn start_node(&mut self, rng: &mut Stream, now: Instant) -> Result<Node<Stored>, StartError> {

@@ -59,5 +59,5 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
         }
         cluster.heal();
     });
-    Outcome { marks: cluster.marks.including(Mark::ALL), violation: result.err(), ..Outcome::default() }
+    Outcome { marks: cluster.marks.with_unreached(Mark::ALL), violation: result.err(), ..Outcome::default() }
 }

@@ -36,7 +36,7 @@ const RESTORE_TIME: WallSeconds = WallSeconds(2_000_000);
 
 /// Checks a forced recovery, an interrupted one and a restore, or sometimes the restore of a state in memory instead.
 ///
-/// `host` is a [fork](Host::fork), so the cluster is not affected.
+/// `host` is a [fork](Host::fork_after_crash), so the cluster is not affected.
 pub(super) fn rehearse_recovery(mut host: Host, rng: &mut Stream, marks: &mut MarkCounts) {
     match rng.below(16) {
         // 3 runs in 16 restore the backup of a state in memory instead.
@@ -45,14 +45,14 @@ pub(super) fn rehearse_recovery(mut host: Host, rng: &mut Stream, marks: &mut Ma
         _ => {}
     }
     // Sync the tables, so that all forks begin with the same disk.
-    let tables = host.disk.tables();
+    let tables = host.disk.clone_tables();
     host.disk.state().replace_tables(tables);
-    let mut survivor = host.fork(rng);
+    let mut survivor = host.fork_after_crash(rng);
     let durable_state = host.recover_log();
     let wall_clock = *pick(rng, &RECOVERY_TIMES);
     let forced_recovery = durable_state.survive_at(host.id, wall_clock).expect("it is a member");
     survivor.write_log(&forced_recovery.batch);
-    let mut interrupted_survivor = survivor.fork(rng);
+    let mut interrupted_survivor = survivor.fork_after_crash(rng);
     let recovery_result = complete_recovery(&mut survivor, rng, marks);
     // The original host is verified as it was before the recovery.
     if let Err(error) = verify_database(&durable_state, &mut host.open_database().expect("it has been open"))
@@ -72,18 +72,19 @@ pub(super) fn rehearse_recovery(mut host: Host, rng: &mut Stream, marks: &mut Ma
     // The same recovery again, but the process may crash at one of its first changes to the disk.
     interrupted_survivor.disk.state().changes_until_crash = Some(rng.below(12));
     if let Err(error) = interrupted_survivor.start_node(rng, Instant::ORIGIN) {
-        assert!(interrupted_survivor.disk.state().has_failed, "a survivor does not start: {error}");
+        assert!(interrupted_survivor.disk.state().has_failed_change, "a survivor does not start: {error}");
     }
-    let repeated_result = complete_recovery(&mut interrupted_survivor.fork(rng), rng, marks);
+    let repeated_result = complete_recovery(&mut interrupted_survivor.fork_after_crash(rng), rng, marks);
     assert_eq!(repeated_result, Ok(expected_summary), "an interruption changes a recovery");
 
     // A backup of the original host, once restored, must lead to the same rows.
     let mut database = host.open_database().expect("it has been open");
     let backup = back_up(&mut host, &mut database);
     // The restore overwrites the database as it was before or after the recovery.
-    let mut restored_host = if rng.chance(1, 2) { host.fork(rng) } else { survivor.fork(rng) };
-    restored_host.history = host.history;
-    restore(&mut restored_host, &backup, rng);
+    let mut restored_host =
+        if rng.chance(1, 2) { host.fork_after_crash(rng) } else { survivor.fork_after_crash(rng) };
+    restored_host.chain_history = host.chain_history;
+    restore_despite_fault(&mut restored_host, &backup, rng);
     assert_eq!(
         complete_recovery(&mut restored_host, rng, marks),
         Ok(expected_summary),
@@ -103,7 +104,7 @@ fn check_start_needs_database(mut host: Host, rng: &mut Stream) {
             host.write_log(&batch);
         }
     }
-    let error_with_database = host.fork(rng).start_node(rng, Instant::ORIGIN).err();
+    let error_with_database = host.fork_after_crash(rng).start_node(rng, Instant::ORIGIN).err();
     assert_eq!(error_with_database, None);
     host.disk = Disk::default();
     let error_without_database = host.start_node(rng, Instant::ORIGIN).err();
@@ -118,9 +119,10 @@ fn complete_recovery(
 ) -> Result<Summary, StartError> {
     let commit_index = host.recover_log().hard_state.commit;
     // Index of the last committed command that has changed the rows.
-    let last_change_index = lock(&host.history).range(..=commit_index).next_back().map(|(index, _)| *index);
+    let last_change_index =
+        lock(&host.chain_history).range(..=commit_index).next_back().map(|(index, _)| *index);
     let mut node = host.start_node(rng, Instant::ORIGIN)?;
-    let rows = host.disk.after_power_loss().tables().rows;
+    let rows = host.disk.after_power_loss().clone_tables().rows;
     let summary = rows.summary();
     assert!(rows.matches_checksum(), "a survivor continues with incomplete rows");
     assert_eq!(summary.recoveries, 1, "the database learns of a recovery once");
@@ -149,7 +151,7 @@ fn back_up(host: &mut Host, machine: &mut dyn StateMachine) -> Vec<u8> {
 }
 
 /// Restores a backup. The first attempt may meet a fault, and the operator then repeats it.
-fn restore(host: &mut Host, backup: &[u8], rng: &mut Stream) {
+fn restore_despite_fault(host: &mut Host, backup: &[u8], rng: &mut Stream) {
     let restores_during_query = rng.chance(1, 4);
     if restores_during_query {
         host.disk = Disk::default();
@@ -169,7 +171,7 @@ fn restore(host: &mut Host, backup: &[u8], rng: &mut Stream) {
         }
         // There is no directory in which to spool the copy.
         4 => {
-            faulty_host.has_directory = false;
+            faulty_host.has_spool_directory = false;
             faulty_host.copy_method = *pick(rng, &[CopyMethod::Rows, CopyMethod::File]);
         }
         // There is no fault.
@@ -232,10 +234,10 @@ fn check_restore_empties_database(mut host: Host, rng: &mut Stream) {
     host.disk.state().changes_until_crash = Some(rng.below(8));
     match restore_into(&mut machine, &host.owner(), &backup) {
         Ok(_) => {
-            let durable_rows = host.disk.after_power_loss().tables().rows;
+            let durable_rows = host.disk.after_power_loss().clone_tables().rows;
             assert!(durable_rows.by_key().is_empty(), "a restore keeps later rows");
         }
-        Err(error) => assert!(host.disk.state().has_failed, "a restore without faults fails: {error}"),
+        Err(error) => assert!(host.disk.state().has_failed_change, "a restore without faults fails: {error}"),
     }
 }
 
@@ -246,12 +248,13 @@ fn check_import(mut host: Host, rng: &mut Stream, marks: &mut MarkCounts) {
     let backup = back_up(&mut host, &mut in_memory_machine);
     if host.copy_method == CopyMethod::File {
         // A database that is copied as a file must refuse an import unless it is empty.
-        let previous_rows = host.disk.tables().rows;
-        let keeps_rows = try_restore(&host, &backup).is_err() && host.disk.tables().rows == previous_rows;
+        let previous_rows = host.disk.clone_tables().rows;
+        let keeps_rows =
+            try_restore(&host, &backup).is_err() && host.disk.clone_tables().rows == previous_rows;
         assert!(keeps_rows || host.may_lack_state, "an import replaces a file that has a state");
         host.disk = Disk::default();
     }
-    restore(&mut host, &backup, rng);
+    restore_despite_fault(&mut host, &backup, rng);
     // A restore counts as a recovery.
     in_memory_machine.rows.update_summary(|summary| summary.recoveries += 1);
     assert_eq!(
@@ -265,7 +268,7 @@ fn check_import(mut host: Host, rng: &mut Stream, marks: &mut MarkCounts) {
 /// Replaces the Raft log of the host by that of a new cluster of one node. Returns the state machine after some random commands.
 fn run_single_node_cluster<M: StateMachine + Clone>(host: &mut Host, machine: M, rng: &mut Stream) -> M {
     host.raft_log = MemoryStorage::default();
-    host.history = ChainHistory::default();
+    host.chain_history = ChainHistory::default();
     // A node with an empty log cannot be the survivor of a forced recovery.
     assert_eq!(host.recover_log().survive(host.id), Err(StartError::NoMember));
     let config = Config { peers: BTreeSet::new(), ..host.config() };

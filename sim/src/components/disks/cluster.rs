@@ -19,7 +19,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use super::rules::Checker;
 use crate::cluster::storage::folder::SimFolder;
 use crate::cluster::world::identities::node_id;
-use crate::components::driver::{Driver, Processes, Work, address, link_up_input};
+use crate::components::driver::{Driver, Processes, Work, link_up_input, node_address};
 use crate::kit::runtime::choice::pick;
 
 pub(super) const SEGMENT_BYTES: u64 = 64 * 1024;
@@ -113,7 +113,7 @@ impl Cluster {
             return;
         }
         self.print_event(format_args!("node {node} starts"));
-        self.checker.down_before_surplus.remove(&node);
+        self.checker.down_since_before_surplus_replicas.remove(&node);
         let config = self.config(node);
         let host = self.hosts.get_mut(&node).expect("each node has a host");
         let owner = Owner { cluster: "sim".parse().expect("a valid name"), node };
@@ -133,7 +133,7 @@ impl Cluster {
             self.processes.schedule(node, Duration::ZERO, Work::Input(link_up_input(peer)));
             self.processes.schedule(peer, Duration::ZERO, Work::Input(NodeInput::unreachable(node)));
         }
-        self.drain(node);
+        self.drain_outputs(node);
     }
 
     pub(super) fn stop(&mut self, node: NodeId) {
@@ -159,8 +159,8 @@ impl Cluster {
     }
 
     fn config(&self, node: NodeId) -> Config {
-        let peer_addresses = self.peers(node).into_iter().map(address).collect();
-        let mut config = Config::new(node, address(node), peer_addresses);
+        let peer_addresses = self.peers(node).into_iter().map(node_address).collect();
+        let mut config = Config::new(node, node_address(node), peer_addresses);
         // The nodes bootstrap the cluster at once.
         config.limits.founding_delay = Duration::ZERO;
         config.limits.snapshot_bytes = 4 * SEGMENT_BYTES;
@@ -192,7 +192,7 @@ impl Cluster {
     fn resolve(&self, peer: &Peer) -> Option<NodeId> {
         self.hosts.keys().copied().find(|node| match peer {
             Peer::Node(id) => id == node,
-            Peer::Address(name) => *name == address(*node),
+            Peer::Address(name) => *name == node_address(*node),
         })
     }
 }
@@ -217,7 +217,7 @@ impl Driver for Cluster {
                     self.processes.schedule(recipient, LATENCY, Work::Input(input));
                 }
             }
-            NodeOutput::Store(task) => self.processes.schedule(node, LATENCY, Work::Task(task)),
+            NodeOutput::Store(task) => self.processes.schedule(node, LATENCY, Work::StoreTask(task)),
             NodeOutput::Job(job) => self.processes.schedule(node, LATENCY, Work::Job(job)),
             NodeOutput::Reply { id, reply } => {
                 self.replies.insert(id, reply.into());

@@ -26,5 +26,5 @@ use crate::kit::runtime::panics::catch_panic;
 pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let mut cluster = Cluster::new(Seed::new(seed).stream("disks", 0), verbose);
     let result = catch_panic(|| operator::operate(&mut cluster));
-    Outcome { trace: 0, marks: cluster.checker.marks.including(Mark::ALL), violation: result.err() }
+    Outcome { trace_hash: 0, marks: cluster.checker.marks.with_unreached(Mark::ALL), violation: result.err() }
 }

@@ -62,7 +62,7 @@ pub(super) fn operate(cluster: &mut Cluster) {
             6 | 7 => start_all(cluster),
             8 => change_replication_factor(cluster),
             9 => toggle_draining(cluster, node),
-            10 => cut_link_to(cluster, node),
+            10 => cut_random_link_to(cluster, node),
             _ => rebalance_or_delete(cluster),
         }
         // The longest delay lets the controller replace the replicas on stopped nodes.
@@ -89,7 +89,7 @@ fn stop_rack(cluster: &mut Cluster, chosen_node: NodeId) {
     }
 }
 
-fn cut_link_to(cluster: &mut Cluster, recipient: NodeId) {
+fn cut_random_link_to(cluster: &mut Cluster, recipient: NodeId) {
     let sender = random_node(cluster);
     cluster.print_event(format_args!("no records pass from node {sender} to node {recipient}"));
     cluster.cut_links.insert(Link { from: sender, to: recipient });
@@ -184,7 +184,7 @@ fn change_replication_factor(cluster: &mut Cluster) {
     if !cluster.metadata().topics().any(|(_, topic)| has_surplus_replicas(topic)) {
         let mut down_nodes = cluster.node_ids();
         down_nodes.retain(|node| !cluster.processes.running.contains_key(node));
-        cluster.checker.down_before_surplus.extend(down_nodes);
+        cluster.checker.down_since_before_surplus_replicas.extend(down_nodes);
     }
     send_to_leader(cluster, Request::set_replication_factor(topic, version, replication_factor));
 }
@@ -245,7 +245,7 @@ fn write_record(cluster: &mut Cluster, partition: PartitionId, value_bytes: u64)
     let Some(process) = cluster.processes.running.get(&leader) else { return false };
     // The leader decides by its own metadata, which may be older than the checker's.
     let partition_at_leader = process
-        .machine
+        .node_machine
         .replicas()
         .and_then(|replicas| replicas.replica(partition))
         .map(|replica| replica.view().partition.clone());
@@ -287,10 +287,10 @@ fn settle(cluster: &mut Cluster) {
     let deadline = cluster.processes.now + SETTLE_TIMEOUT;
     let mut stable_since = cluster.processes.now;
     while cluster.processes.now < stable_since + STABLE_PERIOD {
-        let moves_before = cluster.checker.move_count;
+        let moves_before = cluster.checker.replica_change_count;
         cluster.run_for(Duration::from_secs(1));
         let mut unfinished_work = describe_unfinished_work(cluster);
-        if unfinished_work.is_none() && cluster.checker.move_count != moves_before {
+        if unfinished_work.is_none() && cluster.checker.replica_change_count != moves_before {
             unfinished_work = Some("replicas keep moving".to_owned());
         }
         if let Some(work) = unfinished_work {
@@ -303,7 +303,7 @@ fn settle(cluster: &mut Cluster) {
     let lacks_space_for_placement =
         describe_misplaced_partition(cluster.metadata(), &has_unlimited_space).is_some();
     cluster.checker.marks.add_if(Mark::LeftShort, lacks_space_for_placement);
-    check_records(cluster);
+    check_acknowledged_records(cluster);
 }
 
 fn are_all_active(cluster: &Cluster) -> bool {
@@ -341,7 +341,7 @@ fn has_space(cluster: &Cluster, partition_id: PartitionId, node: NodeId) -> bool
 }
 
 /// Checks that each in-sync replica has all acknowledged records.
-fn check_records(cluster: &Cluster) {
+fn check_acknowledged_records(cluster: &Cluster) {
     for (partition_id, end_offset) in &cluster.checker.acknowledged_end_offsets {
         let Some(partition) = cluster.metadata().partition(*partition_id) else {
             // The topic was deleted.

@@ -20,7 +20,7 @@ pub(super) struct Checker {
     /// Log index of the last change of `metadata`.
     metadata_index: LogIndex,
     /// Number of times that a partition's replicas or its reassignment have changed.
-    pub(super) move_count: u64,
+    pub(super) replica_change_count: u64,
     /// Bytes that were sent to each partition.
     pub(super) produced_bytes: SortedMap<PartitionId, u64>,
     /// The offset after the last acknowledged record of each partition.
@@ -30,9 +30,9 @@ pub(super) struct Checker {
     /// Nodes whose disks nothing but a move can fill.
     ///
     /// Each had no lagging replica when a move to it began, and no record has been produced since.
-    filled_only_by_moves: BTreeSet<NodeId>,
+    fillable_only_by_moves: BTreeSet<NodeId>,
     /// Nodes that have been down since before any partition had more replicas than its replication factor.
-    pub(super) down_before_surplus: BTreeSet<NodeId>,
+    pub(super) down_since_before_surplus_replicas: BTreeSet<NodeId>,
     /// Whether enough time has passed since the last record for the controller to know of it.
     pub(super) controller_knows_all_records: bool,
 }
@@ -54,7 +54,7 @@ impl Checker {
                 continue;
             };
             if before.replicas != after.replicas || before.reassignment != after.reassignment {
-                self.observe_move(before, after);
+                self.observe_replica_change(before, after);
                 changes.push(format!("partition {id} is on {:?}, {:?}", after.replicas, after.reassignment));
             }
         }
@@ -62,14 +62,15 @@ impl Checker {
     }
 
     /// Checks and counts a change of a partition's replicas, or the start or the end of its reassignment.
-    fn observe_move(&mut self, before: &Partition, after: &Partition) {
-        self.move_count += 1;
+    fn observe_replica_change(&mut self, before: &Partition, after: &Partition) {
+        self.replica_change_count += 1;
         let was_moving = before.reassignment.is_some();
         let is_moving = after.reassignment.is_some();
         // If fewer replicas remain than were in sync, at least one in-sync replica was dropped.
         let drops_in_sync_replica = !was_moving && after.replicas.len() < before.in_sync.len();
         if drops_in_sync_replica {
-            let kept_down_node = after.replicas.iter().find(|node| self.down_before_surplus.contains(node));
+            let kept_down_node =
+                after.replicas.iter().find(|node| self.down_since_before_surplus_replicas.contains(node));
             assert_eq!(
                 kept_down_node, None,
                 "a partition has dropped a replica in favor of a node that is down"
@@ -88,8 +89,8 @@ impl Checker {
         let newly_added_replicas = after.adding().filter(|node| !before.replicas.contains(node));
         for node in newly_added_replicas {
             // The controller can tell whether a replica fits only if it knows all data that the disk will receive.
-            if self.controller_knows_all_records && !self.is_catching_up(node) {
-                self.filled_only_by_moves.insert(node);
+            if self.controller_knows_all_records && !self.has_lagging_replica(node) {
+                self.fillable_only_by_moves.insert(node);
             }
         }
     }
@@ -107,7 +108,7 @@ impl Checker {
     }
 
     /// Returns whether a node has a replica outside the ISR that no move is adding.
-    fn is_catching_up(&self, node: NodeId) -> bool {
+    fn has_lagging_replica(&self, node: NodeId) -> bool {
         let mut partitions = self.metadata.partitions_of(node).filter_map(|id| self.metadata.partition(id));
         partitions.any(|partition| {
             let is_being_added = partition.adding().any(|added| added == node);
@@ -119,7 +120,7 @@ impl Checker {
     pub(super) fn count_produced_bytes(&mut self, id: PartitionId, bytes: u64) {
         *self.produced_bytes.entry(id).or_default() += bytes;
         self.controller_knows_all_records = false;
-        self.filled_only_by_moves.clear();
+        self.fillable_only_by_moves.clear();
     }
 
     /// Notes whether the disk of a node is full, which no move may cause. Returns whether its state has changed.
@@ -129,7 +130,10 @@ impl Checker {
             return false;
         }
         if is_full {
-            assert!(!self.filled_only_by_moves.contains(&node), "a move has filled the disk of node {node}");
+            assert!(
+                !self.fillable_only_by_moves.contains(&node),
+                "a move has filled the disk of node {node}"
+            );
             self.marks.add(Mark::Filled, 1);
         } else {
             self.marks.add(Mark::SpaceFreed, 1);

@@ -61,7 +61,7 @@ impl World {
             hand_over_within: Duration::from_millis(REVOCATION_TIMEOUT_MILLIS),
             ..GroupSettings::default()
         };
-        let group = Group::join(self.keys.clone(), session, settings, partition_count, self.now());
+        let group = Group::join(self.group_keys.clone(), session, settings, partition_count, self.now());
         let readers = SortedMap::new();
         self.members.insert(
             session,
@@ -75,13 +75,13 @@ impl World {
             },
         );
         self.live_sessions.insert(session);
-        self.schedule(session, Event::Tick);
+        self.schedule_with_delay(session, Event::Tick);
     }
 
     /// Stops a member at once, as a crash does. Its requests in flight still arrive, and its session ends after a delay.
     pub(super) fn stop_member(&mut self, session: LogIndex) {
         self.members.remove(&session);
-        self.schedule(session, Event::EndSession);
+        self.schedule_with_delay(session, Event::EndSession);
     }
 
     pub(super) fn pause_member(&mut self, session: LogIndex) {
@@ -96,7 +96,7 @@ impl World {
         let store_response = match event {
             Event::EndSession => return self.end_session(session),
             Event::Transact(_) if !self.live_sessions.contains(&session) => {
-                return self.schedule(session, Event::SessionLost);
+                return self.schedule_with_delay(session, Event::SessionLost);
             }
             Event::Transact(transaction) => {
                 GroupInput::Transacted(self.transact(Some(session), &transaction))
@@ -122,7 +122,7 @@ impl World {
             | Event::Leave
             | Event::Tick => return self.deliver_to_member(session, event),
         };
-        self.schedule(session, Event::Input(store_response));
+        self.schedule_with_delay(session, Event::Input(store_response));
     }
 
     /// Passes an event to a member, if it is running. A member that ends without wanting to leave is replaced.
@@ -175,34 +175,36 @@ impl World {
                 unreachable!("the store handles these events")
             }
         }
-        let status = self.drain(session, member);
+        let status = self.drain_outputs(session, member);
         if status == MemberStatus::Ended {
             return status;
         }
         self.start_processing(session, member);
-        self.drain(session, member)
+        self.drain_outputs(session, member)
     }
 
     /// Carries out the outputs of a member.
-    fn drain(&mut self, session: LogIndex, member: &mut Member) -> MemberStatus {
+    fn drain_outputs(&mut self, session: LogIndex, member: &mut Member) -> MemberStatus {
         while let Some(output) = member.group.poll() {
             match output {
-                GroupOutput::Scan(scan) => self.schedule(session, Event::Query(Query::Scan(scan))),
+                GroupOutput::Scan(scan) => self.schedule_with_delay(session, Event::Query(Query::Scan(scan))),
                 GroupOutput::Watch(range, after) => {
-                    self.schedule(session, Event::Query(Query::Watch { range, after }))
+                    self.schedule_with_delay(session, Event::Query(Query::Watch { range, after }))
                 }
-                GroupOutput::Transact(transaction) => self.schedule(session, Event::Transact(transaction)),
+                GroupOutput::Transact(transaction) => {
+                    self.schedule_with_delay(session, Event::Transact(transaction))
+                }
                 GroupOutput::Start { number: partition_number, token, position } => {
                     let reader = match position {
                         Some(committed_position) => Reader::resume(committed_position),
                         None => Reader::new(StartAt::Earliest),
                     };
                     member.readers.insert(partition_number, AssignedReader { token, reader });
-                    self.schedule(session, Event::Read { number: partition_number, token });
+                    self.schedule_with_delay(session, Event::Read { number: partition_number, token });
                 }
                 GroupOutput::Continue(partition_number) => {
                     let token = member.readers[&partition_number].token;
-                    self.schedule(session, Event::Read { number: partition_number, token });
+                    self.schedule_with_delay(session, Event::Read { number: partition_number, token });
                 }
                 GroupOutput::Stop(partition_number) => {
                     member.readers.remove(&partition_number);
@@ -250,7 +252,7 @@ impl World {
             let processed_millis = self.now_millis + 2 * REVOCATION_TIMEOUT_MILLIS;
             self.queue.push(processed_millis, (session, Event::Processed(records)));
         } else {
-            self.schedule(session, Event::Processed(records));
+            self.schedule_with_delay(session, Event::Processed(records));
         }
     }
 
@@ -300,21 +302,21 @@ impl World {
         let next_read = Event::Read { number: partition_number, token };
         let Some(partition) = self.partitions.get(&partition_number) else {
             // The topic was recreated with fewer partitions.
-            return self.poll_later(session, next_read);
+            return self.retry_read_later(session, next_read);
         };
         let answer = partition.answer(&request);
         let step = reader.answered(id, partition.epoch, answer);
         let Some(position) = reader.position().cloned() else {
             // The reader has not found its start offset yet.
-            return self.poll_later(session, next_read);
+            return self.retry_read_later(session, next_read);
         };
         match step {
-            ReaderStep::Records(records) if records.is_empty() => self.poll_later(session, next_read),
+            ReaderStep::Records(records) if records.is_empty() => self.retry_read_later(session, next_read),
             ReaderStep::Records(records) => {
                 let input = GroupInput::Read(GroupRecords { records, position, token });
-                self.schedule(session, Event::Input(input));
+                self.schedule_with_delay(session, Event::Input(input));
             }
-            ReaderStep::Again => self.schedule(session, next_read),
+            ReaderStep::Again => self.schedule_with_delay(session, next_read),
             ReaderStep::Refused(error) => {
                 panic!("a reader of partition {partition_number} cannot go on: {error}")
             }
@@ -322,13 +324,13 @@ impl World {
                 assert!(self.has_failures, "without a failure, {discontinuity}");
                 *reader = resumed_reader;
                 self.on_discontinuity(partition_number, &discontinuity);
-                self.schedule(session, next_read);
+                self.schedule_with_delay(session, next_read);
             }
         }
     }
 
     /// Repeats a read after a random delay, because it has found no records.
-    fn poll_later(&mut self, session: LogIndex, read: Event) {
+    fn retry_read_later(&mut self, session: LogIndex, read: Event) {
         let delay_max_millis = if self.now_millis < FAULTS_END_MILLIS {
             READ_RETRY_MILLIS_MAX
         } else {

@@ -75,7 +75,7 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
         store: KeyValue::default(),
         applied_index: LogIndex::new(1),
         live_sessions: BTreeSet::new(),
-        keys: GroupKeys::new("group", "topic"),
+        group_keys: GroupKeys::new("group", "topic"),
         topic: TopicId::new(1),
         partitions: (0..saturating_u32(partition_count))
             .map(|number| (number, Partition::default()))
@@ -86,7 +86,7 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
         marks: MarkCounts::default(),
     };
     let violation = catch_panic(|| world.run()).err();
-    Outcome { marks: world.marks.including(Mark::ALL), violation, ..Outcome::default() }
+    Outcome { marks: world.marks.with_unreached(Mark::ALL), violation, ..Outcome::default() }
 }
 
 struct World {
@@ -107,7 +107,7 @@ struct World {
     /// Sessions that have not ended. A session can outlive its member, or end before it.
     live_sessions: BTreeSet<LogIndex>,
     /// Builds the keys under which the store holds the group's members and positions, and the operations on those keys.
-    keys: GroupKeys,
+    group_keys: GroupKeys,
     topic: TopicId,
     /// The partitions of the topic, by their numbers.
     partitions: SortedMap<u32, Partition>,
@@ -221,7 +221,7 @@ impl World {
         let roll = self.rng.below(if self.has_failures { 200 } else { 180 });
         match (roll, slot_member) {
             (0..8, None) => self.add_member(),
-            (0..6, Some(session)) => self.schedule(session, Event::Leave),
+            (0..6, Some(session)) => self.schedule_with_delay(session, Event::Leave),
             (8, _) => self.add_partition(),
             (9..40, _) => partition.elect_leader(&mut self.rng),
             (180..187, _) => {
@@ -266,8 +266,8 @@ impl World {
             Offset::default(),
         );
         // Without the eviction, a member could overwrite the new position.
-        let evict_all_members = self.keys.fence();
-        let put_position = self.keys.store(&start_position);
+        let evict_all_members = self.group_keys.fence();
+        let put_position = self.group_keys.store(&start_position);
         let reset = evict_all_members.then(put_position);
         let operator_session = None;
         self.transact(operator_session, &reset);
@@ -282,7 +282,7 @@ impl World {
     }
 
     /// Schedules an event after a random network delay, which is sometimes long while faults are injected.
-    fn schedule(&mut self, session: LogIndex, event: Event) {
+    fn schedule_with_delay(&mut self, session: LogIndex, event: Event) {
         let delay_max_millis =
             if self.now_millis < FAULTS_END_MILLIS && self.rng.chance(1, 8) { 300 } else { 5 };
         self.queue.push(self.now_millis + self.rng.between(1, delay_max_millis), (session, event));
@@ -336,10 +336,10 @@ impl World {
 
     /// Returns the members that the store lists.
     fn stored_members(&self) -> Vec<GroupMember> {
-        let page: Page = self.query(&Query::Scan(Scan::of(self.keys.members())));
+        let page: Page = self.query(&Query::Scan(Scan::of(self.group_keys.members())));
         page.entries
             .iter()
-            .map(|(_, entry)| self.keys.decode_member(&entry.value).expect("a member has written it"))
+            .map(|(_, entry)| self.group_keys.decode_member(&entry.value).expect("a member has written it"))
             .collect()
     }
 }

@@ -16,10 +16,10 @@ use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::{Client, Consumer, GroupConsumer, PartitionManager, Producer};
 
 use crate::cluster::app::ledger::{Ledger, Query};
-use crate::cluster::world::identities::{Holder, credentials, node_id};
+use crate::cluster::world::identities::{CertificateHolder, credentials, node_id};
 use crate::components::MarkCounts;
-use crate::components::links::cluster::{Cluster, TOPIC, open_manager};
-use crate::components::wire::{Wire, run_paused};
+use crate::components::links::cluster::{Cluster, TOPIC, open_partition_manager};
+use crate::components::wire::{Wire, run_with_paused_clock};
 use crate::kit::runtime::choice::pick;
 
 const RECORD_COUNT: u64 = 3;
@@ -40,11 +40,11 @@ pub(super) fn check(rng: &mut Stream, _marks: &mut MarkCounts) {
         return;
     }
     let seed = Seed::new(rng.draw());
-    run_paused(seed, async {
+    run_with_paused_clock(seed, async {
         let mut cluster = start_cluster(seed).await;
         // A far client runs on a host of its own, across the simulated link.
         let client = cluster.far_client();
-        let partition_manager = open_manager(client.clone()).await;
+        let partition_manager = open_partition_manager(client.clone()).await;
         create_topic_twice(rng, &partition_manager).await;
         let producer = Producer::new(Arc::clone(&partition_manager), TOPIC, ProducerSettings::default());
         for _ in 0..RECORD_COUNT {
@@ -163,7 +163,8 @@ async fn check_access_changes(rng: &mut Stream, operator: &Client, client: &Clie
     // A client can renew its certificate only with one of the same name.
     let name = *pick(rng, &["client", "a.client", "operator"]);
     let second_certificate = 1;
-    let holder = Holder { principal: name.parse().expect("a principal"), certificate: second_certificate };
+    let holder =
+        CertificateHolder { principal: name.parse().expect("a principal"), certificate: second_certificate };
     let new_credentials = credentials(holder, ISSUER);
     assert_eq!(
         client.certificate_reloader().renew(&new_credentials).is_ok(),

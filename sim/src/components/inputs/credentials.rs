@@ -12,7 +12,7 @@ use rivven_cluster::quic::{Authority, Credentials};
 use rivven_cluster::rng::Stream;
 
 use super::marks::Mark;
-use crate::cluster::world::identities::{Holder, authority, credentials};
+use crate::cluster::world::identities::{CertificateHolder, authority, credentials};
 use crate::components::MarkCounts;
 use crate::kit::runtime::choice::{below, pick};
 
@@ -41,8 +41,9 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     let path = |name: &str| directory.path().join(name);
     let read_text = |name: &str| fs::read_to_string(path(name)).expect("a file that was written");
     let principal = pick(rng, &["node-1", "a.client", "b.operator"]).parse().expect("a principal");
-    let old_credentials = credentials(Holder { principal, certificate: OLD_CERTIFICATE }, OWN_CA);
-    let latest_credentials = credentials(Holder { principal, certificate: LATEST_CERTIFICATE }, OWN_CA);
+    let old_credentials = credentials(CertificateHolder { principal, certificate: OLD_CERTIFICATE }, OWN_CA);
+    let latest_credentials =
+        credentials(CertificateHolder { principal, certificate: LATEST_CERTIFICATE }, OWN_CA);
     write_authority(directory.path());
 
     let mut files: PemFiles = [vec![read_text("ca.pem")], Vec::new(), Vec::new()];
@@ -83,7 +84,8 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     assert_eq!(is_id_ambiguous, includes_old_credentials, "an ID must name one certificate");
 
     // Credentials that trust a second CA are not equal to the original ones.
-    let foreign_credentials = credentials(Holder { principal, certificate: LATEST_CERTIFICATE }, OTHER_CA);
+    let foreign_credentials =
+        credentials(CertificateHolder { principal, certificate: LATEST_CERTIFICATE }, OTHER_CA);
     assert!(loaded_credentials != loaded_credentials.clone().trusting(&foreign_credentials));
 
     // The path is a missing file, a directory, or a link to itself. Only the missing file can be written.

@@ -7,7 +7,7 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::{ClientError, KeyValue, StateMachine as _};
 
 use super::marks::Mark;
-use super::names::check_encodings;
+use super::names::check_round_trips;
 use crate::components::MarkCounts;
 use crate::kit::runtime::choice::pick;
 
@@ -58,7 +58,7 @@ const KEYS: [(&str, Option<Owner>); 13] = [
 /// Draws up to three grants, and compares the authorizer with the model for one key and one range.
 pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
     let grants: Vec<Grant> = (0..rng.below(4)).map(|_| random_grant(rng)).collect();
-    check_encodings(&grants);
+    check_round_trips(&grants);
     let access = *pick(rng, &[Access::Read, Access::Write]);
     check_single_key(rng, &grants, access);
     check_range(rng, &grants, access, marks);
@@ -67,7 +67,7 @@ pub(super) fn check(rng: &mut Stream, marks: &mut MarkCounts) {
 /// Checks that the authorizer allows access to a key exactly if the model does.
 fn check_single_key(rng: &mut Stream, grants: &[Grant], access: Access) {
     let (key, owner) = *pick(rng, &KEYS);
-    let repetitions = if is_system(key) { 1 } else { *pick(rng, &[1, 1, LONG_KEY_REPETITIONS]) };
+    let repetitions = if is_system_key(key) { 1 } else { *pick(rng, &[1, 1, LONG_KEY_REPETITIONS]) };
     let key = key.repeat(repetitions);
     let is_allowed = authorizer_allows(grants, access, Range::key(key.clone()));
     assert_eq!(is_allowed, model_allows(grants, access, &key, owner), "{access} of {key:?} with {grants:?}");
@@ -80,7 +80,7 @@ fn check_range(rng: &mut Stream, grants: &[Grant], access: Access, marks: &mut M
         marks.add(Mark::Granted, 1);
         for (key, owner) in KEYS {
             // Only a range that starts among the system keys sees them.
-            let is_visible = is_system(lower_bound) || !is_system(key);
+            let is_visible = is_system_key(lower_bound) || !is_system_key(key);
             if is_visible && range.contains(key.as_bytes()) {
                 assert!(
                     model_allows(grants, access, key, owner),
@@ -166,7 +166,7 @@ fn model_allows(grants: &[Grant], access: Access, key: &str, owner: Option<Owner
 fn covers_key(grant: &Grant, key: &str, owner: Option<Owner>) -> bool {
     // Only a grant whose own prefix is a system key covers system keys directly.
     let covers_directly =
-        covers_name(grant, Resource::Key, key) && is_system(key) == is_system(&grant.prefix);
+        covers_name(grant, Resource::Key, key) && is_system_key(key) == is_system_key(&grant.prefix);
     let covers_owner = match owner {
         Some(Owner::Lock(name)) => covers_name(grant, Resource::Lock, name),
         Some(Owner::Group(name)) => covers_name(grant, Resource::Group, name),
@@ -180,6 +180,6 @@ fn covers_name(grant: &Grant, resource: Resource, name: &str) -> bool {
     grant.resource == resource && matches_name
 }
 
-fn is_system(key: &str) -> bool {
+fn is_system_key(key: &str) -> bool {
     key.starts_with(SYSTEM_PREFIX)
 }

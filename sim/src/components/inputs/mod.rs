@@ -45,7 +45,7 @@ const CHECKS: [Check; 10] = [
 /// Runs one seed. With `verbose`, it prints the events of the run.
 #[must_use]
 pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
-    let mut marks = MarkCounts::default().including(Mark::ALL);
+    let mut marks = MarkCounts::default().with_unreached(Mark::ALL);
     let result = catch_panic(|| {
         for Check { name, cases_per_seed, run_case } in CHECKS {
             if verbose {

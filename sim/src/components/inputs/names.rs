@@ -81,13 +81,13 @@ fn check_parse<T: Debug + DeserializeOwned + Display + FromStr + PartialEq + Ser
     assert_eq!(parsed.is_some(), is_valid, "parsing {text:?} as {}", core::any::type_name::<T>());
     if let Some(value) = &parsed {
         assert_eq!(value.to_string().parse().ok(), parsed, "printing changed a value");
-        check_encodings(value);
+        check_round_trips(value);
     }
     parsed
 }
 
 /// Checks that a value survives the wire format and JSON.
-pub(super) fn check_encodings<T: Debug + DeserializeOwned + PartialEq + Serialize>(value: &T) {
+pub(super) fn check_round_trips<T: Debug + DeserializeOwned + PartialEq + Serialize>(value: &T) {
     assert_eq!(codec::decode(&codec::encode(value)).as_ref(), Ok(value), "the wire format changed a value");
     let decoded = serde_json::to_string(value).and_then(|json| serde_json::from_str(&json));
     assert_eq!(decoded.ok().as_ref(), Some(value), "JSON changed a value");

@@ -57,7 +57,7 @@ pub struct Case {
     pub(super) queue_delay_max: Duration,
     pub(super) neighbor: Option<Neighbor>,
     /// Whether the node that catches up has had other records at the same offsets.
-    pub(super) has_diverged: bool,
+    pub(super) has_far_node_diverged: bool,
 }
 
 impl Case {
@@ -85,7 +85,7 @@ impl Case {
             record_bytes: 1000,
             queue_delay_max: Duration::from_millis(50),
             neighbor: None,
-            has_diverged: false,
+            has_far_node_diverged: false,
         }
     }
 
@@ -110,11 +110,18 @@ impl Case {
         };
         let has_diverged =
             self.transfer == Transfer::CatchUp && self.partition_count == 1 && rng.chance(2, 3);
-        Case { round_trip, record_bytes, queue_delay_max, neighbor, has_diverged, ..self }
+        Case {
+            round_trip,
+            record_bytes,
+            queue_delay_max,
+            neighbor,
+            has_far_node_diverged: has_diverged,
+            ..self
+        }
     }
 
     /// Returns the direction in which the records of the transfer cross the link.
-    pub(super) fn direction(&self) -> Direction {
+    pub(super) fn record_direction(&self) -> Direction {
         if self.transfer == Transfer::Produce { Direction::ToNear } else { Direction::ToFar }
     }
 
@@ -125,7 +132,7 @@ impl Case {
         let mut payload_bytes = bytes_in_duration.max(PAYLOAD_BYTES_MIN);
         // The quiet neighbor begins some of its calls only after one batch per partition. Three batches leave it time for them.
         if self.neighbor == Some(Neighbor::Quiet) {
-            payload_bytes = payload_bytes.max(3 * self.round_bytes());
+            payload_bytes = payload_bytes.max(3 * self.one_batch_per_partition_bytes());
         }
         payload_bytes.div_ceil(self.record_bytes * u64::from(self.partition_count))
     }
@@ -141,7 +148,7 @@ impl Case {
     }
 
     /// Returns the bytes of one full batch for each partition.
-    pub(super) fn round_bytes(&self) -> u64 {
+    pub(super) fn one_batch_per_partition_bytes(&self) -> u64 {
         BATCH_BYTES * u64::from(self.partition_count)
     }
 
@@ -177,7 +184,7 @@ impl fmt::Display for Case {
             record_bytes,
             queue_delay_max,
             neighbor,
-            has_diverged,
+            has_far_node_diverged: has_diverged,
         } = self;
         write!(
             f,

@@ -91,7 +91,7 @@ impl Cluster {
             cluster.start_node(host).await;
         }
         cluster.nodes[&FIRST_NODE].wait_ready().await.expect("the cluster forms");
-        let partition_manager = open_manager(cluster.near_client()).await;
+        let partition_manager = open_partition_manager(cluster.near_client()).await;
         partition_manager.wait_for_nodes(NODE_COUNT).await;
         while partition_manager.with_metadata(|metadata| metadata.feature_level()) < FEATURE_LEVEL {
             sleep(POLL_INTERVAL).await;
@@ -185,7 +185,7 @@ impl Cluster {
 
     /// Makes a node the leader of the first leaderless partition, although the node lacks records.
     pub(super) async fn elect_uncleanly(&mut self, host: u8) {
-        let partition_manager = open_manager(self.near_client()).await;
+        let partition_manager = open_partition_manager(self.near_client()).await;
         let election_command = |metadata: &Metadata| {
             let partition = metadata.leaderless().next()?;
             let epoch = metadata.partition(partition)?.epoch;
@@ -242,7 +242,7 @@ impl Cluster {
     }
 
     /// Waits until each leader of [`TOPIC`] has sent records to a node. Returns the number of records on its disk.
-    pub(super) async fn wait_for_all_leaders(&self, host: u8, partition_count: u32) -> u64 {
+    pub(super) async fn wait_for_records_from_all_leaders(&self, host: u8, partition_count: u32) -> u64 {
         let has_sent_records = |leader| {
             self.disks[&host]
                 .nonempty_partitions()
@@ -256,7 +256,7 @@ impl Cluster {
     }
 }
 
-pub(in crate::components) async fn open_manager(client: Client) -> Arc<PartitionManager> {
+pub(in crate::components) async fn open_partition_manager(client: Client) -> Arc<PartitionManager> {
     Arc::new(PartitionManager::open(client, PartitionSettings::default()).await.expect("the cluster answers"))
 }
 

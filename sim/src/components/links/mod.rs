@@ -52,17 +52,17 @@ use tokio::time::{Instant, sleep, timeout};
 pub use self::case::{Case, FIXED_CASE_COUNT};
 use self::case::{Neighbor, Transfer};
 use self::cluster::{
-    Cluster, FAR_NODE, FILLER_BYTE, FIRST_NODE, NEIGHBOR_TOPIC, OVERLOADED_NODE, TOPIC, open_manager,
-    propagate_panics,
+    Cluster, FAR_NODE, FILLER_BYTE, FIRST_NODE, NEIGHBOR_TOPIC, OVERLOADED_NODE, TOPIC,
+    open_partition_manager, propagate_panics,
 };
 use super::Outcome;
-use super::wire::{Wire, run_paused};
+use super::wire::{Wire, run_with_paused_clock};
 use crate::kit::runtime::panics::catch_panic;
 
 /// Bytes of the records that a producer has in flight.
 const IN_FLIGHT_BYTES: u64 = 24 * 1024 * 1024;
 /// Number of records that a node has written and deleted before an unclean election.
-const DIVERGED_RECORDS: u64 = 20;
+const DIVERGED_RECORD_COUNT: u64 = 20;
 /// Time limit for a write to the key-value store.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -103,7 +103,9 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let seed = Seed::new(seed);
     // This limit is generous, and only ends a run that hangs.
     let time_limit = case.transmission_time(case.payload_bytes()) * 5 + Duration::from_secs(300);
-    let result = catch_panic(|| run_paused(seed, async { timeout(time_limit, run(case, seed)).await }));
+    let result = catch_panic(|| {
+        run_with_paused_clock(seed, async { timeout(time_limit, measure_transfer(case, seed)).await })
+    });
     let has_passed = matches!(&result, Ok(Ok(measurement)) if measurement.meets_limits(case));
     let summary = match result {
         Ok(Ok(measurement)) => measurement.to_string(),
@@ -124,7 +126,7 @@ async fn prepare_cluster(case: Case, seed: Seed) -> Cluster {
     let mut cluster = Cluster::start(wire, overloaded_node).await;
     let is_replicated = case.transfer == Transfer::CatchUp;
     cluster.create_transfer_topic(case.partition_count, is_replicated).await;
-    if case.has_diverged {
+    if case.has_far_node_diverged {
         diverge_far_node(&mut cluster).await;
     } else if case.transfer == Transfer::CatchUp {
         cluster.stop_node(FAR_NODE).await;
@@ -134,22 +136,22 @@ async fn prepare_cluster(case: Case, seed: Seed) -> Cluster {
     }
     // The other transfers need records that already exist.
     if case.transfer != Transfer::Produce {
-        produce(open_manager(cluster.near_client()).await, case).await;
+        produce(open_partition_manager(cluster.near_client()).await, case).await;
     }
     cluster
 }
 
-async fn run(case: Case, seed: Seed) -> Measurement {
+async fn measure_transfer(case: Case, seed: Seed) -> Measurement {
     let mut cluster = prepare_cluster(case, seed).await;
     let client = cluster.far_client();
-    let partition_manager = open_manager(client.clone()).await;
+    let partition_manager = open_partition_manager(client.clone()).await;
     client.put("key", "value").await.expect("an idle cluster takes a write");
     let mut neighbor_tasks = match case.neighbor {
         Some(neighbor) => neighbor.start(&cluster, &partition_manager, case).await,
         None => JoinSet::new(),
     };
     let term_before = cluster.raft_term().await;
-    let sent_bytes_before = cluster.wire.sent_bytes(case.direction());
+    let sent_bytes_before = cluster.wire.sent_bytes(case.record_direction());
     // The part of the payload that crosses the link while the time is measured.
     let mut measured_payload_bytes = case.payload_bytes();
     if case.transfer == Transfer::CatchUp {
@@ -173,10 +175,10 @@ async fn run(case: Case, seed: Seed) -> Measurement {
         () = propagate_panics(&mut neighbor_tasks) => {}
     }
     let elapsed = started_at.elapsed();
-    let sent_bytes = cluster.wire.sent_bytes(case.direction()) - sent_bytes_before;
+    let sent_bytes = cluster.wire.sent_bytes(case.record_direction()) - sent_bytes_before;
     assert_eq!(cluster.raft_term().await, term_before, "Raft has held an election");
     if case.transfer == Transfer::CatchUp {
-        rejoin::check(&mut cluster, case, &mut seed.stream("rejoin", 0)).await;
+        rejoin::check_return_to_isr(&mut cluster, case, &mut seed.stream("rejoin", 0)).await;
         check_partial_batch_is_sent(&mut cluster).await;
     }
     let time_at_full_bandwidth = case.transmission_time(measured_payload_bytes);
@@ -190,7 +192,7 @@ async fn run(case: Case, seed: Seed) -> Measurement {
 /// Starts the far node, and waits until each leader has sent it records. Returns the number of records that it has by then.
 async fn restart_far_node(cluster: &mut Cluster, case: Case) -> u64 {
     cluster.start_node(FAR_NODE).await;
-    let first_records = cluster.wait_for_all_leaders(FAR_NODE, case.partition_count);
+    let first_records = cluster.wait_for_records_from_all_leaders(FAR_NODE, case.partition_count);
     timeout(case.restart_timeout(), first_records)
         .await
         .expect("each leader sends records soon after the restart")
@@ -199,9 +201,9 @@ async fn restart_far_node(cluster: &mut Cluster, case: Case) -> u64 {
 /// Lets the far node write and delete some records alone. Then it stops, and node 1 leads without them.
 async fn diverge_far_node(cluster: &mut Cluster) {
     cluster.stop_node(FIRST_NODE).await;
-    let partition_manager = open_manager(cluster.far_client()).await;
+    let partition_manager = open_partition_manager(cluster.far_client()).await;
     let producer = Producer::new(Arc::clone(&partition_manager), TOPIC, ProducerSettings::default());
-    for _ in 0..DIVERGED_RECORDS {
+    for _ in 0..DIVERGED_RECORD_COUNT {
         producer.send(Record::default()).await.expect("the far node takes a record");
     }
     let only_partition = 0;
@@ -215,11 +217,12 @@ async fn diverge_far_node(cluster: &mut Cluster) {
 
 /// Kills the follower, and checks that a partial batch reaches the leader although the full batch before it cannot commit.
 ///
-/// It uses the topic that [`rejoin::check`] has created, which node 1 leads and the far node follows.
+/// It uses the topic that [`rejoin::check_return_to_isr`] has created, which node 1 leads and the far node follows.
 async fn check_partial_batch_is_sent(cluster: &mut Cluster) {
     let settings =
         ProducerSettings { timeout: Duration::from_secs(4), batch_bytes: 100, ..ProducerSettings::default() };
-    let producer = Producer::new(open_manager(cluster.near_client()).await, NEIGHBOR_TOPIC, settings);
+    let producer =
+        Producer::new(open_partition_manager(cluster.near_client()).await, NEIGHBOR_TOPIC, settings);
     producer.send(Record::default()).await.expect("a record is written");
     // The records and deletions of the rejoin check may still be on their way. Wait until the count is stable for a second.
     let mut stable_record_count = 0;

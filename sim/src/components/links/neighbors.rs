@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 use super::case::{Case, Neighbor};
 use super::cluster::{
-    Cluster, FAR_NODE, FILLER_BYTE, FIRST_NODE, NEIGHBOR_TOPIC, OVERLOADED_NODE, open_manager,
+    Cluster, FAR_NODE, FILLER_BYTE, FIRST_NODE, NEIGHBOR_TOPIC, OVERLOADED_NODE, open_partition_manager,
 };
 use super::quiet;
 use crate::components::wire::Direction;
@@ -52,7 +52,7 @@ impl Neighbor {
             }
             Neighbor::Stalled(_) => {
                 let record_bytes = to_usize(BACKLOG_BYTES / partition_count);
-                let partition_manager = open_manager(cluster.near_client()).await;
+                let partition_manager = open_partition_manager(cluster.near_client()).await;
                 write_to_each_partition(partition_manager, partition_count, record_bytes).join_all().await;
             }
         }

@@ -14,7 +14,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::case::{BATCH_BYTES, Case, Transfer};
-use super::cluster::{Cluster, FILLER_BYTE, NEIGHBOR_TOPIC, SECOND_NODE, TOPIC, address, open_manager};
+use super::cluster::{
+    Cluster, FILLER_BYTE, NEIGHBOR_TOPIC, SECOND_NODE, TOPIC, address, open_partition_manager,
+};
 use crate::components::wire::{Direction, Wire};
 
 pub(super) const PARTITION_COUNT: u32 = 2;
@@ -30,14 +32,14 @@ const BASE_TIME_LIMIT: Duration = Duration::from_millis(350);
 /// Starts the producers and consumers of the topic. `far_manager` also carries the transfer.
 pub(super) async fn start(cluster: &Cluster, far_manager: Arc<PartitionManager>, case: Case) -> JoinSet<()> {
     let topic = QuietTopic { case, wire: cluster.wire.clone() };
-    let near_manager = open_manager(cluster.near_client()).await;
+    let near_manager = open_partition_manager(cluster.near_client()).await;
     let mut tasks = JoinSet::new();
     tasks.spawn(topic.clone().write_and_read_small_records(Arc::clone(&far_manager)));
     if case.transfer == Transfer::Consume {
-        tasks.spawn(topic.clone().delete_in_backlog(Arc::clone(&far_manager)));
+        tasks.spawn(topic.clone().delete_during_transfer(Arc::clone(&far_manager)));
     }
     // The large record crosses the link once, in the direction of the transfer.
-    let (producer_manager, consumer_manager) = if case.direction() == Direction::ToFar {
+    let (producer_manager, consumer_manager) = if case.record_direction() == Direction::ToFar {
         (near_manager, far_manager)
     } else {
         (far_manager, near_manager)
@@ -56,7 +58,7 @@ impl QuietTopic {
     /// Returns the bytes that have crossed the link from or to node 2, in the direction of the transfer.
     fn second_node_traffic_bytes(&self) -> u64 {
         let any_port = 0;
-        self.wire.sent_bytes_of(self.case.direction(), address(SECOND_NODE, any_port).ip())
+        self.wire.sent_bytes_of_host(self.case.record_direction(), address(SECOND_NODE, any_port).ip())
     }
 
     /// Runs a call for one record, and checks that it does not queue behind the backlog. `action` names the call in a failure.
@@ -110,7 +112,7 @@ impl QuietTopic {
     }
 
     /// Deletes the first record of a partition of the transfer, after the transfer has read it.
-    async fn delete_in_backlog(self, partition_manager: Arc<PartitionManager>) {
+    async fn delete_during_transfer(self, partition_manager: Arc<PartitionManager>) {
         sleep(self.first_round_time()).await;
         let first_partition = 0;
         let mut consumer = Consumer::new(partition_manager, TOPIC, first_partition, StartAt::Earliest);
@@ -122,7 +124,8 @@ impl QuietTopic {
 
     /// Returns the time in which each partition of the transfer has moved its first batch, with a margin.
     fn first_round_time(&self) -> Duration {
-        self.case.transmission_time(self.case.round_bytes() * 3 / 2) + self.case.round_trip * 10
+        self.case.transmission_time(self.case.one_batch_per_partition_bytes() * 3 / 2)
+            + self.case.round_trip * 10
     }
 }
 

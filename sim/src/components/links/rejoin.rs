@@ -15,7 +15,8 @@ use tokio::time::{sleep, timeout};
 
 use super::case::Case;
 use super::cluster::{
-    Cluster, FAR_NODE, FILLER_BYTE, FIRST_NODE, NEIGHBOR_TOPIC, id_of_node, open_manager, propagate_panics,
+    Cluster, FAR_NODE, FILLER_BYTE, FIRST_NODE, NEIGHBOR_TOPIC, id_of_node, open_partition_manager,
+    propagate_panics,
 };
 use crate::kit::runtime::choice::pick;
 
@@ -29,8 +30,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(4);
 const DOWNTIME: Duration = Duration::from_secs(1);
 
 /// Restarts the far node of an idle cluster. The records take up to a quarter of the link, and may soon be deleted.
-pub(super) async fn check(cluster: &mut Cluster, case: Case, rng: &mut Stream) {
-    let partition_manager = open_manager(cluster.near_client()).await;
+pub(super) async fn check_return_to_isr(cluster: &mut Cluster, case: Case, rng: &mut Stream) {
+    let partition_manager = open_partition_manager(cluster.near_client()).await;
     // On a fast link, the catch-up can end before the controller has unfenced the far node.
     let is_active = |metadata: &Metadata| {
         metadata.node(id_of_node(FAR_NODE)).is_some_and(|node| node.state == NodeState::Active)

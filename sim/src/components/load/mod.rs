@@ -65,14 +65,14 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     Outcome { marks, violation, ..Outcome::default() }
 }
 
-fn put_request(key: u64, value_bytes: usize) -> Request {
+fn write_request(key: u64, value_bytes: usize) -> Request {
     let filler_byte = 7;
     let command = Command::Put { key: key.to_string().into(), value: vec![filler_byte; value_bytes].into() };
     Request::Propose(Proposal::Command(command.encode()))
 }
 
 /// Returns a linearizable read of key 0. The query of a plain read is just its key.
-fn get_request() -> Request {
+fn read_request() -> Request {
     Request::Query { query: "0".into() }
 }
 
@@ -89,7 +89,7 @@ impl World {
     }
 
     /// Returns the longest time of two round trips between nodes and one sync.
-    fn two_round_trips_and_sync(&self) -> Duration {
+    fn time_of_two_round_trips_and_sync(&self) -> Duration {
         self.latency_max * 4 + SYNC_TIME
     }
 
@@ -102,13 +102,13 @@ impl World {
 
     fn write_and_await(&mut self, node: NodeId, key: u64, value_bytes: usize) {
         assert!(
-            self.send_and_await_success(node, put_request(key, value_bytes), SECOND),
+            self.send_and_await_success(node, write_request(key, value_bytes), SECOND),
             "a write at node {node} has failed"
         );
     }
 
     /// Lets a random number of microseconds pass without requests.
-    fn idle_micros(&mut self, range: Range<u64>) {
+    fn idle_for_random_micros(&mut self, range: Range<u64>) {
         let duration = Duration::from_micros(self.rng.between(range.start, range.end));
         self.run_for(duration);
     }
@@ -119,7 +119,7 @@ fn flood_leader(world: &mut World) {
     let [leader, ..] = world.leader_and_followers();
     let soft_state_before = world.soft_state(leader);
     for key in 0..world.rng.between(5000, 30_000) {
-        let request = if key % 2 == 0 { put_request(key, FLOOD_VALUE_BYTES) } else { get_request() };
+        let request = if key % 2 == 0 { write_request(key, FLOOD_VALUE_BYTES) } else { read_request() };
         world.send_request(leader, request);
     }
     world.run_for(SECOND * 2);
@@ -141,24 +141,24 @@ fn reconnect_during_reads(world: &mut World) {
         if world.processes.now >= reconnect_at {
             world.isolated_nodes.clear();
         }
-        world.send_request(leader, get_request());
-        world.idle_micros(1..200);
+        world.send_request(leader, read_request());
+        world.idle_for_random_micros(1..200);
     }
 }
 
 /// In an idle cluster, a follower learns of a commit without waiting for the next periodic heartbeat.
 fn commit_when_idle(world: &mut World) {
     let [leader, follower, _] = world.leader_and_followers();
-    let timeout = world.two_round_trips_and_sync();
+    let timeout = world.time_of_two_round_trips_and_sync();
     for key in 0..10 {
-        world.idle_micros(20_000..100_000);
+        world.idle_for_random_micros(20_000..100_000);
         world.write_and_await(leader, key, SMALL_VALUE_BYTES);
         assert!(world.run_until_caught_up(follower, leader, timeout), "a follower learns of a commit late");
         for _ in 0..2 {
             world.write_and_await(leader, key, SMALL_VALUE_BYTES);
         }
         assert!(
-            world.send_and_await_success(follower, get_request(), timeout),
+            world.send_and_await_success(follower, read_request(), timeout),
             "a read after a write takes long at a follower"
         );
     }
@@ -180,7 +180,7 @@ fn commit_continuously(world: &mut World) {
         heartbeat_count <= heartbeat_count_max,
         "the leader sends {heartbeat_count} heartbeats in a second of writes"
     );
-    let timeout = world.two_round_trips_and_sync() + Duration::from_millis(1);
+    let timeout = world.time_of_two_round_trips_and_sync() + Duration::from_millis(1);
     assert!(
         world.run_until_caught_up(follower, leader, timeout),
         "a follower learns of the last commit late"
@@ -190,7 +190,7 @@ fn commit_continuously(world: &mut World) {
 /// A paused leader stays leader unless an election has begun.
 fn pause_leader(world: &mut World) {
     for _ in 0..10 {
-        world.idle_micros(3_000_000..4_000_000);
+        world.idle_for_random_micros(3_000_000..4_000_000);
         let [leader, followers @ ..] = world.leader_and_followers();
         let soft_state_before = world.soft_state(leader);
         let pause = Duration::from_millis(world.rng.between(100, 900));

@@ -18,7 +18,7 @@ use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::Instant;
 
-use crate::components::driver::{Driver, Processes, Work, config, recipient, three_node_ids};
+use crate::components::driver::{Driver, Processes, Work, node_config, node_id_of_peer, three_node_ids};
 
 /// Time that each input takes, in addition to the CPU [`effort`] that the node reports.
 const INPUT_TIME: Duration = Duration::from_micros(1);
@@ -71,9 +71,10 @@ impl World {
         let durable = self.disks.entry(id).or_default().recover().expect("memory does not fail");
         let seed = Seed::new(self.rng.draw());
         let now = self.processes.now;
-        let machine = NodeMachine::start(config(id, self.limits), seed, durable, KeyValue::default(), now);
+        let machine =
+            NodeMachine::start(node_config(id, self.limits), seed, durable, KeyValue::default(), now);
         self.processes.start(id, machine.expect("a sound disk"));
-        self.processes.connect(id);
+        self.processes.connect_to_peers(id);
     }
 
     /// Returns the leader, and then the followers.
@@ -126,10 +127,10 @@ impl Driver for World {
     #[expect(clippy::wildcard_enum_match_arm, reason = "a driver may ignore the other outputs")]
     fn handle_output(&mut self, id: NodeId, output: NodeOutput) {
         match output {
-            NodeOutput::Store(task) => self.processes.schedule(id, SYNC_TIME, Work::Task(task)),
+            NodeOutput::Store(task) => self.processes.schedule(id, SYNC_TIME, Work::StoreTask(task)),
             NodeOutput::Job(job) => self.processes.schedule(id, JOB_TIME, Work::Job(job)),
             NodeOutput::Send { to, message } => {
-                self.send_message(id, recipient(&to).expect("a member"), message.into())
+                self.send_message(id, node_id_of_peer(&to).expect("a member"), message.into())
             }
             NodeOutput::Reply { reply, .. } => {
                 let is_success = matches!(reply.into(), Reply::Done { .. } | Reply::Answer { .. });

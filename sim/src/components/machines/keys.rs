@@ -105,13 +105,16 @@ impl KeyValueChecker {
 
     /// Returns the index of the first transaction, with which the store's history begins.
     fn history_start(&self) -> Option<LogIndex> {
-        self.model.first_transaction.map(|first_transaction| first_transaction.at)
+        self.model.first_transaction.map(|first_transaction| first_transaction.index)
     }
 
     /// Applies a command to the model, and compares the result with the store's answer.
     pub(super) fn check_command(&mut self, context: &Context, command: &[u8], answer: &[u8]) {
-        let command_context =
-            CommandContext { at: context.index, session: context.session, level: context.feature_level };
+        let command_context = CommandContext {
+            index: context.index,
+            session: context.session,
+            feature_level: context.feature_level,
+        };
         if let Ok(put @ Command::Put { .. }) = codec::decode(command) {
             assert_eq!(Answer::decode(answer), Ok(Answer::Stored));
             self.model.execute(command_context, put);
@@ -120,12 +123,12 @@ impl KeyValueChecker {
         let transaction = decode_transaction(command).expect("a transaction");
         let actual = kv::decode_answer::<Transacted>(answer).expect("the answer to a transaction");
         // The operations of the branch that the transaction's condition selects.
-        let operations = self.model.branch(&transaction).to_vec();
+        let operations = self.model.selected_branch(&transaction).to_vec();
         let reads_history =
             operations.iter().any(|operation| matches!(operation, Operation::Scan(Scan { at: Some(_), .. })));
         if reads_history && matches!(actual, Err(Refusal::Compacted(_))) {
             // The model never compacts its history, so it skips the transaction and only records the feature level.
-            self.model.level = command_context.level;
+            self.model.feature_level = command_context.feature_level;
             return;
         }
         let expected = self.model.transact(command_context, transaction);
@@ -177,7 +180,7 @@ impl KeyValueChecker {
             }
         }
         let count_query = Query::Count(scan.range.clone()).encode();
-        let expected_count = self.model.keys_in(&scan.range).count();
+        let expected_count = self.model.entries_in(&scan.range).count();
         assert_eq!(
             kv::decode_answer(&state_machine.query(&count_query)),
             Ok(Ok(expected_count)),
@@ -235,7 +238,7 @@ impl KeyValueChecker {
             .model
             .changes
             .iter()
-            .filter(|change| change.at > after_index && self.model.covers(range, &change.key))
+            .filter(|change| change.at > after_index && self.model.range_includes(range, &change.key))
             .collect();
         // `waits_for` returns a key prefix if the node should hold the watch back until such a key changes.
         if !expected_changes.is_empty() {
@@ -276,7 +279,7 @@ impl KeyValueChecker {
         let mut expected = SortedMap::new();
         for key in &self.keys {
             let precedes_next_page = page.next.as_ref().is_none_or(|next_page_start| key < next_page_start);
-            if self.model.covers(&scan.range, key)
+            if self.model.range_includes(&scan.range, key)
                 && precedes_next_page
                 && let Some(entry) = self.expected_entry(key, scan.at)
             {

@@ -29,5 +29,5 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
         world.run();
         snapshots::check(&mut Seed::new(seed).stream("typed snapshots", 0), &mut world.marks);
     });
-    Outcome { trace: 0, marks: world.marks.including(Mark::ALL), violation: violation.err() }
+    Outcome { trace_hash: 0, marks: world.marks.with_unreached(Mark::ALL), violation: violation.err() }
 }

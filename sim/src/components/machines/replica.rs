@@ -20,7 +20,7 @@ const FIRST_VERSION: u16 = 1;
 #[derive(Clone)]
 pub(super) struct Replica {
     /// The library's part of the replicated state, such as the sessions and the metadata.
-    pub(super) state: ClusterState,
+    pub(super) cluster_state: ClusterState,
     /// The application's part: the key-value store combined with the counter.
     pub(super) machine: WithMap<Typed<Counter>>,
 }
@@ -46,32 +46,32 @@ pub(super) enum Call {
 
 impl Replica {
     /// Returns the active version of the application.
-    pub(super) fn version(&self) -> u16 {
-        match self.state.rules() {
+    pub(super) fn application_version(&self) -> u16 {
+        match self.cluster_state.rules() {
             Some(active_rules) => active_rules.version,
             None => FIRST_VERSION,
         }
     }
 
     pub(super) fn feature_level(&self) -> u16 {
-        self.state.metadata().feature_level()
+        self.cluster_state.metadata().feature_level()
     }
 
     pub(super) fn apply(&mut self, position: Position, entry: &[u8]) -> ApplyResult {
         let mut recorder = CallRecorder { machine: &mut self.machine, calls: Vec::new() };
-        let applied = self.state.apply_to(position, entry, &mut recorder);
+        let applied = self.cluster_state.apply_to(position, entry, &mut recorder);
         ApplyResult { applied, calls: recorder.calls }
     }
 
     pub(super) fn snapshot(&self) -> Bytes {
-        self.state.snapshot(&self.machine.snapshot())
+        self.cluster_state.snapshot(&self.machine.snapshot())
     }
 
     /// Installs a snapshot as a node does: either in place, or by decoding it first and then swapping the states.
     pub(super) fn restore(&mut self, rng: &mut Stream, snapshot: &[u8]) {
         let (state, machine_snapshot) = ClusterState::restore(snapshot).expect("the snapshot is intact");
-        self.state = state;
-        let version = self.version();
+        self.cluster_state = state;
+        let version = self.application_version();
         if rng.chance(1, 2) {
             self.machine.restore_as(version, machine_snapshot).expect("the snapshot is intact");
         } else {

@@ -51,7 +51,7 @@ impl Session {
     }
 
     /// Checks the result of a request against the model, and updates the model.
-    pub(super) fn check(
+    pub(super) fn check_result(
         &mut self,
         now: ClusterTime,
         request: &SessionRequest,
@@ -82,7 +82,7 @@ impl Session {
         }
         assert!(self.answers.get(&sequence) == Some(answer), "{request:?} got another answer than before");
         // This is a retry. The session still had its answer, so it also retains all later ones.
-        self.check_retention_limits(sequence);
+        self.check_answer_retention(sequence);
         marks.add(Mark::Retried, 1);
     }
 
@@ -118,7 +118,7 @@ impl Session {
     }
 
     /// Checks that the answers from `first_sequence` on are within the limits of a session.
-    fn check_retention_limits(&self, first_sequence: u64) {
+    fn check_answer_retention(&self, first_sequence: u64) {
         let answer_sizes: Vec<usize> =
             self.answers.range(first_sequence..).map(|(_, answer)| answer.len()).collect();
         // The limit is `ANSWERS_MAX`, unless this run has lowered it with a knob.

@@ -94,7 +94,7 @@ fn random_change_among(model: &Enrollment, rng: &mut Stream, kinds: &[ChangeKind
 }
 
 /// Compares the stored tokens and admissions with the model.
-pub(super) fn check(model: &Enrollment, state: &ClusterState) {
+pub(super) fn check_against_model(model: &Enrollment, state: &ClusterState) {
     /// Mirrors the private fields of [`ClusterState`], up to the enrollment.
     type FirstFields = (Sessions, Directory, Metadata, Option<RulesInForce>, Enrollment);
     let (first_fields, _decoded_bytes) =

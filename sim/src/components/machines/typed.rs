@@ -28,7 +28,7 @@ const NEXT_TAG: u8 = 1;
 /// Maximum nesting depth of a command.
 const DEPTH_MAX: usize = 16;
 /// Feature level from which the depth of a command is limited.
-const DEPTH_LIMITED_LEVEL: u16 = 5;
+const DEPTH_LIMIT_FEATURE_LEVEL: u16 = 5;
 /// The last byte of a typed query is its *mode*. This mode makes the query wait until its reply changes.
 const WATCH_MODE: u8 = 1;
 
@@ -169,7 +169,7 @@ impl CounterModel {
     /// Applies a command to the model, and compares the result with the counter's answer.
     pub(super) fn check_command(&mut self, context: &Context, command: &[u8], answer: &[u8]) {
         // Each level of a `Number` takes one byte, and the drawn depths are either far below the limit or above it.
-        let is_too_deep = command.len() > DEPTH_MAX && context.feature_level >= DEPTH_LIMITED_LEVEL;
+        let is_too_deep = command.len() > DEPTH_MAX && context.feature_level >= DEPTH_LIMIT_FEATURE_LEVEL;
         // A database does not know the counter's depth limit.
         if !is_too_deep {
             let database_result =

@@ -59,7 +59,7 @@ const LINEAGE: u64 = 7;
 const PRINTED_BYTES_MAX: usize = 60;
 
 /// One of the two parts of the application.
-enum Part {
+enum ApplicationPart {
     Store,
     Counter,
 }
@@ -96,7 +96,7 @@ impl World {
         let counter = Counter { reports_keys: rng.chance(1, 2), ..Counter::default() };
         let machine =
             WithMap::new(Typed::new(counter)).map_since(store_version_min).machine_since(counter_version_min);
-        let empty_replica = Replica { state: ClusterState::default(), machine };
+        let empty_replica = Replica { cluster_state: ClusterState::default(), machine };
         World {
             store_checker: KeyValueChecker::new(&mut rng),
             last_applied_index: LogIndex::new(*pick(&mut rng, &[1, HIGH_START_INDEX])),
@@ -187,7 +187,7 @@ impl World {
                 self.apply_entry(&Proposal::Command(command).seal(self.cluster_time));
             }
             49..=64 => self.check_random_query(),
-            _ => self.use_session(),
+            _ => self.apply_session_request(),
         }
     }
 
@@ -202,7 +202,7 @@ impl World {
 
     /// Activates the next version of the application, or the highest one again.
     fn raise_version(&mut self) {
-        let version = typed::VERSION_MAX.min(self.reference_replica.version() + 1);
+        let version = typed::VERSION_MAX.min(self.reference_replica.application_version() + 1);
         self.apply_control(entries::RULES_IN_FORCE, &RulesInForce::new(typed::NAME, version));
     }
 
@@ -227,13 +227,13 @@ impl World {
 
     /// Replaces the restored replica with one that is built from its snapshot, and compares the replicas.
     fn restore_and_compare(&mut self) {
-        tokens::check(&self.enrollment, &self.reference_replica.state);
+        tokens::check_against_model(&self.enrollment, &self.reference_replica.cluster_state);
         let snapshot = self.restored_replica.snapshot();
         assert!(snapshot == self.reference_replica.snapshot(), "the snapshots of the replicas differ");
         self.restored_replica = self.empty_replica.clone();
         self.restored_replica.restore(&mut self.rng, &snapshot);
         assert!(
-            self.restored_replica.state == self.reference_replica.state,
+            self.restored_replica.cluster_state == self.reference_replica.cluster_state,
             "a snapshot changed the cluster state"
         );
         assert!(
@@ -253,9 +253,9 @@ impl World {
             1 => Change::Grant(caller, grants),
             _ => Change::Revoke(Revocation::Name(caller)),
         };
-        let was_restricted = self.reference_replica.state.policy().grants_of(&caller).is_some();
+        let was_restricted = self.reference_replica.cluster_state.policy().grants_of(&caller).is_some();
         self.apply_control(entries::ACCESS, &change);
-        let is_restricted = self.reference_replica.state.policy().grants_of(&caller).is_some();
+        let is_restricted = self.reference_replica.cluster_state.policy().grants_of(&caller).is_some();
         // Only `Restrict` may change whether a caller is restricted.
         assert!(
             matches!(change, Change::Restrict(..)) || is_restricted == was_restricted,
@@ -276,7 +276,7 @@ impl World {
     fn open_session(&mut self) {
         let owner = self.random_caller_info();
         let lifetime = Duration::from_secs(*pick(&mut self.rng, &[1, 2, 60]));
-        let open_session_count = self.reference_replica.state.sessions();
+        let open_session_count = self.reference_replica.cluster_state.sessions();
         // The knob overrides the constant if this run has lowered it.
         let session_count_max = Knob::Sessions.or(SESSIONS_MAX);
         let is_full = open_session_count >= session_count_max;
@@ -314,7 +314,7 @@ impl World {
     }
 
     /// Applies a command, a retry, a renewal or the end of a session, sometimes from a caller that does not own it.
-    fn use_session(&mut self) {
+    fn apply_session_request(&mut self) {
         let Some(id) = self.random_session() else { return self.open_session() };
         let Session { owner, next_sequence, .. } = self.sessions[&id];
         let has_random_caller = if owner.is_none() { self.rng.chance(3, 4) } else { self.rng.chance(1, 4) };
@@ -341,7 +341,7 @@ impl World {
         let applied = self.apply_entry(&entry);
         let request = SessionRequest { ticket, caller_info, has_command };
         let session = self.sessions.get_mut(&id).expect("the session was drawn");
-        session.check(self.cluster_time, &request, &applied, &mut self.marks);
+        session.check_result(self.cluster_time, &request, &applied, &mut self.marks);
         let is_end_accepted = sequence == Ticket::END && applied != Applied::Expired;
         if is_end_accepted && self.reference_replica.feature_level() >= SESSIONS_END {
             session.is_ended = true;
@@ -350,10 +350,10 @@ impl World {
 
     fn check_random_query(&mut self) {
         let replica = if self.rng.chance(1, 2) { &self.reference_replica } else { &self.restored_replica };
-        if replica.version() >= self.store_version_min {
+        if replica.application_version() >= self.store_version_min {
             self.store_checker.check_query(&mut self.rng, &replica.machine, &mut self.marks);
         }
-        if replica.version() >= self.counter_version_min {
+        if replica.application_version() >= self.counter_version_min {
             self.counter_model.check_query(&mut self.rng, &replica.machine);
         }
     }
@@ -412,11 +412,11 @@ impl World {
     /// Draws a query that waits for a change after the last applied entry.
     fn random_watch(&mut self) -> Bytes {
         match self.random_part() {
-            Part::Store => {
+            ApplicationPart::Store => {
                 let range = keys::random_range(&mut self.rng);
                 Query::Watch { range, after: self.last_applied_index }.encode()
             }
-            Part::Counter => self.counter_model.watch_query(),
+            ApplicationPart::Counter => self.counter_model.watch_query(),
         }
     }
 
@@ -476,21 +476,21 @@ impl World {
 
     fn random_command(&mut self) -> Bytes {
         match self.random_part() {
-            Part::Store => self.store_checker.random_command(&mut self.rng),
-            Part::Counter => typed::random_command(&mut self.rng),
+            ApplicationPart::Store => self.store_checker.random_command(&mut self.rng),
+            ApplicationPart::Counter => typed::random_command(&mut self.rng),
         }
     }
 
     /// Draws one of the parts that the active version has.
-    fn random_part(&mut self) -> Part {
-        let version = self.reference_replica.version();
+    fn random_part(&mut self) -> ApplicationPart {
+        let version = self.reference_replica.application_version();
         if version < self.counter_version_min {
-            return Part::Store;
+            return ApplicationPart::Store;
         }
         if version < self.store_version_min {
-            return Part::Counter;
+            return ApplicationPart::Counter;
         }
-        if self.rng.chance(4, 5) { Part::Store } else { Part::Counter }
+        if self.rng.chance(4, 5) { ApplicationPart::Store } else { ApplicationPart::Counter }
     }
 }
 

@@ -3,7 +3,7 @@
 //! In each `match` on a draw, the width of an arm's range is its weight. A *record* is what the metadata stores about a node, a
 //! topic or a partition. Small numbers are drawn from 0 on, so that some of them are invalid.
 //!
-//! The fuzz corpus depends on the order of the draws in [`random_command`], so further variations belong in [`distort`].
+//! The fuzz corpus depends on the order of the draws in [`random_command`], so further variations belong in [`mutate_fields`].
 #![expect(deprecated, reason = "released programs use `Recovery::Balanced`")]
 
 use rivven_cluster::id::{BootId, LogIndex, NodeEpoch, NodeId, PartitionId, Token, TopicId};
@@ -232,7 +232,7 @@ pub(super) fn random_node(rng: &mut Stream) -> NodeId {
 }
 
 /// Changes fields of a command to values that [`random_command`] does not draw.
-pub(super) fn distort(rng: &mut Stream, metadata: &Metadata, command: &mut Command) {
+pub(super) fn mutate_fields(rng: &mut Stream, metadata: &Metadata, command: &mut Command) {
     match command {
         // `features` is the highest feature level that the node supports.
         Command::RegisterNode(registration) => registration.features = random_below(rng, 4),

@@ -41,7 +41,7 @@ fn random_duration(rng: &mut Stream, seconds_bound: u64) -> Duration {
 }
 
 /// Requests a number of partitions at or just above a limit. The assignments are empty, so no request succeeds.
-pub(super) fn check_sizes(rng: &mut Stream, log: &Log) {
+pub(super) fn check_partition_count_limits(rng: &mut Stream, log: &Log) {
     let Some((topic, topic_record)) = log.metadata.topics().next() else { return };
     let mut metadata = log.metadata.clone();
     // A leader accepts new commands up to `PARTITIONS_ACCEPTED`. A command in the log is applied up to `PARTITIONS_MAX`.

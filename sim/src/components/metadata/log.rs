@@ -104,7 +104,7 @@ impl Log {
 
     /// Checks how many partitions are reported to lose their last complete replica if `node` is removed together with
     /// `other_removed_nodes`.
-    pub(super) fn check_losses(&self, node: NodeId, other_removed_nodes: &[NodeId]) {
+    pub(super) fn check_last_replica_losses(&self, node: NodeId, other_removed_nodes: &[NodeId]) {
         let survives = |replica: NodeId| !other_removed_nodes.contains(&replica);
         let lost_partitions = self.metadata.all_partitions().filter(|(_, partition)| {
             let complete_nodes = complete_replicas(partition);

@@ -34,7 +34,7 @@ const COMMANDS_MAX: usize = 500;
 pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let mut world = World::new(Seed::new(seed).stream("metadata", 0), verbose);
     let violation = catch_panic(|| world.run()).err();
-    Outcome { marks: world.marks.including(Mark::ALL), violation, ..Outcome::default() }
+    Outcome { marks: world.marks.with_unreached(Mark::ALL), violation, ..Outcome::default() }
 }
 
 /// Applies metadata commands generated from `tape`, the input of a fuzzer. Returns the number of accepted commands.

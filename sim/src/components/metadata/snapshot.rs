@@ -36,7 +36,7 @@ pub(super) fn check_round_trip(metadata: &Metadata) {
 }
 
 /// Decodes a damaged snapshot of the metadata. Returns whether it was accepted.
-pub(super) fn check_damaged(rng: &mut Stream, metadata: &Metadata) -> bool {
+pub(super) fn check_damaged_decoding(rng: &mut Stream, metadata: &Metadata) -> bool {
     let mut snapshot: Snapshot = codec::decode_state(&codec::encode(metadata)).expect("the same encoding");
     snapshot.damage(rng);
     let error = codec::decode_state::<Metadata>(&codec::encode(&snapshot)).err();

@@ -143,14 +143,14 @@ fn can_assign(metadata: &Metadata, spec: &TopicSpec, assignments: &[Vec<NodeId>]
         let active_count = nodes.iter().filter(|node| is_active(metadata, **node)).count();
         let required_count =
             if metadata.feature_level() >= DRAIN_AWARE_LEVEL { nodes.len() / 2 + 1 } else { nodes.len() };
-        active_count >= required_count && nodes.iter().all(|node| accepts_replicas(metadata, *node))
+        active_count >= required_count && nodes.iter().all(|node| accepts_new_replicas(metadata, *node))
     };
     !assignments.is_empty()
         && assignments.iter().all(|nodes| is_replica_set(nodes) && nodes.len() == usize::from(spec.replicas))
         && assignments.iter().all(is_available)
 }
 
-fn accepts_replicas(metadata: &Metadata, node: NodeId) -> bool {
+fn accepts_new_replicas(metadata: &Metadata, node: NodeId) -> bool {
     metadata
         .node(node)
         .is_some_and(|node_record| !node_record.is_draining || metadata.feature_level() < DRAIN_AWARE_LEVEL)
@@ -197,7 +197,7 @@ fn can_reassign(metadata: &Metadata, id: PartitionId, partition: &Partition, tar
     let are_new_nodes_active =
         target.iter().all(|node| original_replicas.contains(node) || is_active(metadata, *node));
     let avoids_draining_nodes =
-        target.iter().all(|node| partition.replicas.contains(node) || accepts_replicas(metadata, *node));
+        target.iter().all(|node| partition.replicas.contains(node) || accepts_new_replicas(metadata, *node));
     let is_valid_target = is_replica_set(target) && are_new_nodes_active && avoids_draining_nodes;
     let remaining_complete_count =
         active_complete_replicas.iter().filter(|node| remaining_replicas.contains(node)).count();

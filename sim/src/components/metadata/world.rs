@@ -100,7 +100,7 @@ impl World {
         self.heal(Some(retired_node));
         snapshot::check_round_trip(&self.log.metadata);
         if self.rng.chance(1, 32) {
-            limits::check_sizes(&mut self.rng, &self.log);
+            limits::check_partition_count_limits(&mut self.rng, &self.log);
         }
         limits::check_settings(&mut self.rng);
         self.check_unfit_leader_resigns();
@@ -111,7 +111,11 @@ impl World {
     fn check_unfit_leader_resigns(&mut self) {
         let unfit_node = random_node(&mut self.rng);
         for node in random_nodes(&mut self.rng) {
-            self.apply(&Command::SetDraining { node, seen: self.record_version(node), is_draining: true });
+            self.apply(&Command::SetDraining {
+                node,
+                seen: self.node_record_version(node),
+                is_draining: true,
+            });
         }
         for _ in 0..HEALING_TICKS {
             self.controller.set_unfit(self.now, unfit_node);
@@ -129,7 +133,7 @@ impl World {
 
     /// Returns the version of a node's record, which commands about the node must name in `seen`. It is the log index of the
     /// record's last change, or 0 for an unregistered node.
-    fn record_version(&self, node: NodeId) -> LogIndex {
+    fn node_record_version(&self, node: NodeId) -> LogIndex {
         self.log.metadata.node(node).map(|node_record| node_record.changed).unwrap_or_default()
     }
 
@@ -143,9 +147,9 @@ impl World {
             8 => self.restart_controller(),
             9..=17 => self.send_stale_heartbeat(node),
             18..=20 => self.shrink_to_leaders(),
-            21..=23 => self.log.check_losses(node, &random_nodes(&mut self.rng)),
+            21..=23 => self.log.check_last_replica_losses(node, &random_nodes(&mut self.rng)),
             24..=35 => {
-                let is_accepted = snapshot::check_damaged(&mut self.rng, &self.log.metadata);
+                let is_accepted = snapshot::check_damaged_decoding(&mut self.rng, &self.log.metadata);
                 self.marks.add(if is_accepted { Mark::SnapshotAccepted } else { Mark::SnapshotRejected }, 1);
             }
             36..=41 => self.create_topic(),
@@ -234,7 +238,7 @@ impl World {
     fn send_operator_command(&mut self) {
         let mut command = commands::random_command(&mut self.rng, &self.log.metadata, self.log.last_index);
         if self.rng.chance(1, 3) {
-            commands::distort(&mut self.rng, &self.log.metadata, &mut command);
+            commands::mutate_fields(&mut self.rng, &self.log.metadata, &mut command);
         }
         if self.rng.chance(1, 4) {
             self.commands_in_flight.push(command);
@@ -266,7 +270,7 @@ impl World {
         }
         for (id, partition) in metadata.all_partitions() {
             if self.rng.chance(1, 3)
-                && let Some(command) = self.repair_command(id, partition)
+                && let Some(command) = self.isr_or_election_command(id, partition)
             {
                 self.commands_in_flight.push(command);
             }
@@ -313,7 +317,7 @@ impl World {
     }
 
     /// Returns the leader's proposal to add all active replicas to the ISR, or an unclean election if there is no leader.
-    fn repair_command(&self, partition_id: PartitionId, partition: &Partition) -> Option<Command> {
+    fn isr_or_election_command(&self, partition_id: PartitionId, partition: &Partition) -> Option<Command> {
         let metadata = &self.log.metadata;
         let node_epoch_of = |node| metadata.node(node).expect("replicas are on registered nodes").epoch;
         let mut active_replicas =
@@ -384,7 +388,7 @@ impl World {
             let is_registered = self.log.metadata.node(node).is_some();
             let is_retired = Some(node) == retired_node;
             let is_draining = is_retired && is_registered && self.rng.chance(1, 2);
-            self.apply(&Command::SetDraining { node, seen: self.record_version(node), is_draining });
+            self.apply(&Command::SetDraining { node, seen: self.node_record_version(node), is_draining });
             if is_retired && !is_draining {
                 self.processes.remove(&node);
             }

@@ -21,7 +21,7 @@ const EXPORT_LIFETIME_MIN: Duration = Duration::from_secs(10);
 
 /// What the reply to a request must be. A node may reject any request.
 #[derive(Clone, Debug)]
-pub(super) enum Expected {
+pub(super) enum ExpectedReply {
     Anything,
     Rejection,
     /// This answer to a query.
@@ -47,17 +47,17 @@ pub(super) struct Checker {
     /// Number of requests that have succeeded.
     pub(super) success_count: usize,
     /// The expected reply to each request that its node has not answered yet.
-    pub(super) expected_replies: SortedMap<(NodeId, RequestId), Expected>,
+    pub(super) expected_replies: SortedMap<(NodeId, RequestId), ExpectedReply>,
     /// Whether messages are corrupted in ways that no node can detect.
     pub(super) corrupts_messages: bool,
-    /// The commands of [`Expected::Outcome`] with their replies, which are checked at the end of a run.
+    /// The commands of [`ExpectedReply::Outcome`] with their replies, which are checked at the end of a run.
     command_replies: Vec<(Bytes, Reply)>,
     /// The exports that are certainly still open, with the times at which they were opened.
     open_exports: SortedMap<NodeId, SortedMap<ExportId, Instant>>,
     /// The forwarded proposals that a leader has accepted or rejected.
     answered_forwards: BTreeSet<CallId>,
     /// The greatest length in bytes that a sender has announced for the snapshot at each index.
-    snapshot_lengths: SortedMap<LogIndex, u64>,
+    announced_snapshot_lengths: SortedMap<LogIndex, u64>,
 }
 
 impl Checker {
@@ -92,11 +92,11 @@ impl Checker {
         let expected =
             self.expected_replies.remove(&(node, request_id)).expect("a request has only one reply");
         match (expected, reply) {
-            (Expected::Outcome(command), reply) => self.command_replies.push((command, reply)),
-            (Expected::Export(export_id), reply) => self.check_export(now, node, export_id, &reply),
-            // This also covers `Expected::Rejection`.
-            (Expected::Anything, _) | (_, Reply::Rejected(_)) => {}
-            (Expected::Answer(expected_answer), Reply::Answer { answer, .. })
+            (ExpectedReply::Outcome(command), reply) => self.command_replies.push((command, reply)),
+            (ExpectedReply::Export(export_id), reply) => self.check_export(now, node, export_id, &reply),
+            // This also covers `ExpectedReply::Rejection`.
+            (ExpectedReply::Anything, _) | (_, Reply::Rejected(_)) => {}
+            (ExpectedReply::Answer(expected_answer), Reply::Answer { answer, .. })
                 if answer == expected_answer => {}
             (expected, reply) => panic!("the reply to request {request_id} is {reply:?}, not {expected:?}"),
         }
@@ -146,12 +146,12 @@ impl Checker {
                 assert!(is_first_answer, "node {node} handles {call:?} twice");
             }
             Message::Transfer(SnapshotMessage::Part { parcel: snapshot, .. }) => {
-                let announced_length = self.snapshot_lengths.entry(snapshot.at.index).or_default();
+                let announced_length = self.announced_snapshot_lengths.entry(snapshot.at.index).or_default();
                 *announced_length = snapshot.length.max(*announced_length);
             }
             Message::Transfer(SnapshotMessage::Received { at, until: received_bytes, is_done, .. }) => {
                 assert!(
-                    *received_bytes <= self.snapshot_lengths[&at.index],
+                    *received_bytes <= self.announced_snapshot_lengths[&at.index],
                     "node {node} accepts bytes beyond a snapshot"
                 );
                 let has_completed_transfer = *is_done && *received_bytes > 0;

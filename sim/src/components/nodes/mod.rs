@@ -46,7 +46,11 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
         world.checker.verbose = verbose;
         Run::new(&mut world).execute();
         // The next random number depends on how many the run has drawn, so it serves as a fingerprint.
-        Outcome { trace: world.rng.draw(), marks: world.checker.marks.including(Mark::ALL), violation: None }
+        Outcome {
+            trace_hash: world.rng.draw(),
+            marks: world.checker.marks.with_unreached(Mark::ALL),
+            violation: None,
+        }
     });
     result.unwrap_or_else(|violation| Outcome { violation: Some(violation), ..Outcome::default() })
 }

@@ -8,7 +8,7 @@ use rivven_cluster::node::{
     BackgroundJob, Caller, Input, Message, NodeInput, NodeJob, OpaqueMessage, Request,
 };
 
-use super::checker::Expected;
+use super::checker::ExpectedReply;
 use super::forgery::{self, RACK_BYTES_MAX};
 use super::marks::Mark;
 use super::requests;
@@ -106,7 +106,7 @@ impl Run<'_> {
     pub(super) fn execute(&mut self) {
         if self.world.rng.chance(3, 4) {
             for node in three_node_ids().into_iter().cycle().take(POPULATING_TICKS) {
-                requests::populate(self.world, node);
+                requests::create_initial_data(self.world, node);
                 self.tick();
             }
         }
@@ -134,9 +134,9 @@ impl Run<'_> {
                 println!("{} {action:?} at node {node}, outage {:?}", self.world.processes.now, self.outage);
             }
             self.perform(action, node);
-            self.world.drain(node);
+            self.world.drain_outputs(node);
             self.deliver_round();
-            self.check_limits(node);
+            self.check_damage_limit_and_registrations(node);
         }
         if !self.world.checker.corrupts_messages {
             self.heal();
@@ -146,7 +146,7 @@ impl Run<'_> {
     fn perform(&mut self, action: Action, node: NodeId) {
         let world = &mut *self.world;
         match action {
-            Action::Requests => requests::send(world, node),
+            Action::Requests => requests::send_random_requests(world, node),
             Action::Steps => {
                 for _ in 0..STEPS_PER_ACTION {
                     world.step();
@@ -165,7 +165,7 @@ impl Run<'_> {
                 self.outage = if world.rng.chance(2, 3) { Some(Outage { node, subsystem }) } else { None };
             }
             Action::Replay => self.replay(node),
-            Action::Damage => self.damage(node),
+            Action::Damage => self.inject_damage(node),
             Action::StrayInput => self.send_stray_input(node),
             Action::Restart => {
                 world.disk_mut(node).is_full = world.rng.chance(1, 4);
@@ -200,11 +200,11 @@ impl Run<'_> {
             }
         }
         for node in three_node_ids() {
-            self.world.drain(node);
+            self.world.drain_outputs(node);
             if !self.has_outage(node, Subsystem::Store) {
                 for _ in 0..self.world.backlog_mut(node).tasks.len() {
                     let should_fail = self.draw_fault_one_in(500);
-                    self.world.complete_next_work(node, should_fail);
+                    self.world.complete_next_task_or_job(node, should_fail);
                 }
             }
             while !self.has_outage(node, Subsystem::Jobs)
@@ -229,14 +229,14 @@ impl Run<'_> {
         let is_frequent = matches!(message, Message::Raft(_)) || message.is_probe();
         if self.draw_fault_one_in(if is_frequent { 20 } else { 3 }) {
             for forged_message in forgery::variants(&mut self.world.rng, from, message.clone()) {
-                self.world.processes.handle(to, NodeInput::message(from, forged_message.into()));
+                self.world.processes.handle_input(to, NodeInput::message(from, forged_message.into()));
             }
             if self.replay_pool.len() == REPLAY_POOL_MAX {
                 self.replay_pool.swap_remove(self.world.draw_below(REPLAY_POOL_MAX));
             }
             self.replay_pool.push(ReplayableMessage { from, to, message: message.clone() });
         }
-        self.world.processes.handle(to, NodeInput::message(from, message.into()));
+        self.world.processes.handle_input(to, NodeInput::message(from, message.into()));
     }
 
     /// Runs a job. With a fault, reports once or twice that the job could not be run.
@@ -252,9 +252,9 @@ impl Run<'_> {
         drop(job);
         let report_count = *pick(&mut self.world.rng, &[1, 2]);
         for _ in 0..report_count {
-            self.world.processes.handle(node, failure_report.clone().into());
+            self.world.processes.handle_input(node, failure_report.clone().into());
         }
-        self.world.drain(node);
+        self.world.drain_outputs(node);
     }
 
     /// Delivers earlier messages again: as they were, from a non-member, or to `wrong_recipient`.
@@ -281,7 +281,7 @@ impl Run<'_> {
     }
 
     /// Lets the scrub of a node find damage.
-    fn damage(&mut self, node: NodeId) {
+    fn inject_damage(&mut self, node: NodeId) {
         let world = &mut *self.world;
         let first_partition = world.processes.node(node).metadata().all_partitions().next().map(|(id, _)| id);
         if let Some(partition) = first_partition {
@@ -299,7 +299,7 @@ impl Run<'_> {
             node,
             Caller::Operator.into(),
             Request::scrub_rate(SCRUB_BYTES_PER_SECOND),
-            Expected::Anything,
+            ExpectedReply::Anything,
         );
     }
 
@@ -312,7 +312,7 @@ impl Run<'_> {
             1 => Input::ReadFailed { id: read_id, reason: "a simulated fault".to_owned() },
             2 => Input::Message { from: next_node(node), message: forgery::stray_fetch(&mut self.world.rng) },
             _ => {
-                requests::impersonate_driver(self.world, node);
+                requests::send_with_reserved_id(self.world, node);
                 return;
             }
         };
@@ -343,14 +343,14 @@ impl Run<'_> {
                 let starts = (0..=DAMAGED_RANGES_MAX).map(|number| Offset::new(2 * number));
                 let damaged_ranges = starts.map(|start| (partition, start..start.next()));
                 world.disk_mut(leader).scrub_findings.damaged.extend(damaged_ranges);
-                self.damage(leader);
+                self.inject_damage(leader);
             }
             _ => {}
         }
-        self.world.drain(leader);
+        self.world.drain_outputs(leader);
     }
 
-    fn check_limits(&self, node: NodeId) {
+    fn check_damage_limit_and_registrations(&self, node: NodeId) {
         let node_machine = self.world.processes.node(node);
         assert!(
             node_machine.health().integrity.damaged_batches <= DAMAGED_RANGES_MAX,
@@ -385,11 +385,11 @@ impl Run<'_> {
         assert!(self.run_until(Run::has_caught_up), "the nodes do not catch up with a leader");
         let first_node = self.world.processes.node(node_id(1));
         for (node, process) in &self.world.processes.running {
-            let (_version, policy) = process.machine.policy();
+            let (_version, policy) = process.node_machine.policy();
             let (_version, first_policy) = first_node.policy();
-            let has_same_state = process.machine.state_machine().snapshot()
+            let has_same_state = process.node_machine.state_machine().snapshot()
                 == first_node.state_machine().snapshot()
-                && process.machine.metadata() == first_node.metadata()
+                && process.node_machine.metadata() == first_node.metadata()
                 && policy == first_policy;
             assert!(has_same_state, "the states of the nodes 1 and {node} differ");
         }

@@ -82,7 +82,7 @@ impl Settings {
         Config {
             timing: Timing { election_timeout, ..Timing::default() },
             partitioning: self.partitioning.clone(),
-            ..driver::config(node, self.limits)
+            ..driver::node_config(node, self.limits)
         }
     }
 }

@@ -11,18 +11,18 @@ use rivven_cluster::partition::replica::io::Acks;
 use rivven_cluster::partition::replicas::io::{Consume, PartitionRequest, Produce};
 use rivven_cluster::session::{Proposal, Ticket};
 
-use super::checker::Expected;
+use super::checker::ExpectedReply;
 use super::settings::NODE_COUNT;
 use super::world::{Packet, World};
 use crate::cluster::workload::admin;
 use crate::cluster::world::identities::node_id;
-use crate::components::driver::{Driver as _, address, link_up_input};
+use crate::components::driver::{Driver as _, link_up_input, node_address};
 use crate::kit::runtime::choice::pick;
 
 /// Maximum number of packets in flight. If there are more, the oldest are lost.
 const PACKETS_IN_FLIGHT_MAX: usize = 96;
 /// Number of sequence numbers that [`World::random_request`] draws from. With so few, many commands look like retries.
-pub(super) const REUSED_TICKET_COUNT: u64 = 4;
+pub(super) const REUSED_SEQUENCE_NUMBER_COUNT: u64 = 4;
 
 impl World {
     /// Takes one random step. The width of each range is the weight of its step.
@@ -36,7 +36,7 @@ impl World {
             4..=37 => self.deliver_with_faults(),
             38..=55 => {
                 let is_disk_failing = self.draw_below(200) == 0;
-                self.complete_next_work(node, is_disk_failing);
+                self.complete_next_task_or_job(node, is_disk_failing);
             }
             56..=61 => self.send_request(node),
             62 => self.flap_link(node),
@@ -95,7 +95,7 @@ impl World {
         let peer = node_id(1 + peer_position);
         self.handle_and_drain(
             node,
-            NodeInput::link(address(peer), LinkState::Down { reason: "a cable".to_owned() }),
+            NodeInput::link(node_address(peer), LinkState::Down { reason: "a cable".to_owned() }),
         );
         self.handle_and_drain(node, NodeInput::unreachable(peer));
         self.handle_and_drain(node, link_up_input(peer));
@@ -105,8 +105,8 @@ impl World {
     fn send_request(&mut self, node: NodeId) {
         let request = self.random_request(node);
         let caller = if self.draw_below(2) == 0 { Caller::Client } else { Caller::Operator };
-        self.submit(node, caller.into(), request, Expected::Anything);
-        self.drain(node);
+        self.submit(node, caller.into(), request, ExpectedReply::Anything);
+        self.drain_outputs(node);
     }
 
     /// Draws a request of any kind. Its log indexes are arbitrary, and small enough to be in the log at times.
@@ -120,7 +120,7 @@ impl World {
             // A command that is applied at most once. Its ticket names the session, and the oldest unanswered command.
             4 => match self.checker.sessions.last() {
                 Some(session) => {
-                    let sequence_number = self.rng.below(REUSED_TICKET_COUNT);
+                    let sequence_number = self.rng.below(REUSED_SEQUENCE_NUMBER_COUNT);
                     let ticket =
                         Ticket { session: *session, number: sequence_number, oldest: sequence_number };
                     Request::Propose(Proposal::Once { ticket, command })

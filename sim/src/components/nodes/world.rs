@@ -16,11 +16,11 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::Instant;
 
 use super::application::Application;
-use super::checker::{Checker, Expected};
+use super::checker::{Checker, ExpectedReply};
 use super::disk::Disk;
 use super::settings::{NODE_COUNT, Settings};
 use crate::cluster::world::identities::node_id;
-use crate::components::driver::{Driver, Processes, link_up_input, recipient, three_node_ids};
+use crate::components::driver::{Driver, Processes, link_up_input, node_id_of_peer, three_node_ids};
 use crate::kit::runtime::choice::below;
 
 /// Time in which a cluster without faults elects a leader.
@@ -105,7 +105,7 @@ impl World {
         )?;
         self.processes.start(node, node_machine);
         self.backlogs.insert(node, Backlog::default());
-        self.drain(node);
+        self.drain_outputs(node);
         Ok(())
     }
 
@@ -118,7 +118,7 @@ impl World {
                 three_node_ids().into_iter().find(|node| !self.backlogs[node].is_empty())
             {
                 let should_fail = false;
-                self.complete_next_work(node, should_fail);
+                self.complete_next_task_or_job(node, should_fail);
             } else {
                 self.advance_clock(Duration::from_millis(10));
             }
@@ -143,10 +143,10 @@ impl World {
     }
 
     /// Passes a request to a node, without carrying out the node's outputs.
-    pub(super) fn submit(&mut self, node: NodeId, from: Sender, request: Request, expected: Expected) {
+    pub(super) fn submit(&mut self, node: NodeId, from: Sender, request: Request, expected: ExpectedReply) {
         let input = self.processes.register_request(node, from, request);
         self.checker.expected_replies.insert((node, self.processes.last_request_id), expected);
-        self.processes.handle(node, input);
+        self.processes.handle_input(node, input);
     }
 
     /// Moves the clock in one jump, and then lets each node fire its timers.
@@ -165,7 +165,7 @@ impl World {
     }
 
     /// Completes the next task of a node's store, or else its next job. If `should_fail` is set, the disk fails meanwhile.
-    pub(super) fn complete_next_work(&mut self, node: NodeId, should_fail: bool) {
+    pub(super) fn complete_next_task_or_job(&mut self, node: NodeId, should_fail: bool) {
         self.disk_mut(node).is_failing = should_fail;
         let completion = match self.backlog_mut(node).tasks.pop_front() {
             Some(task) => Some(self.run_task(node, task)),
@@ -212,7 +212,7 @@ impl Driver for World {
 
     /// Returns the next output of a node. If there is none, checks the node's invariants.
     fn poll(&mut self, node: NodeId) -> Option<NodeOutput> {
-        let node_machine = &mut self.processes.process_mut(node).machine;
+        let node_machine = &mut self.processes.process_mut(node).node_machine;
         let output = node_machine.poll();
         if output.is_none() {
             node_machine.assert_invariants();
@@ -225,7 +225,7 @@ impl Driver for World {
     fn handle_output(&mut self, node: NodeId, output: NodeOutput) {
         match output {
             NodeOutput::Send { to, message } => {
-                if let Some(peer) = recipient(&to) {
+                if let Some(peer) = node_id_of_peer(&to) {
                     self.packets_in_flight.push_back(Packet {
                         from: node,
                         to: peer,
@@ -236,8 +236,8 @@ impl Driver for World {
             }
             // A connection to one of the three nodes succeeds immediately.
             NodeOutput::Dial(address) => {
-                if let Some(peer) = recipient(&Peer::Address(address)) {
-                    self.processes.handle(node, link_up_input(peer));
+                if let Some(peer) = node_id_of_peer(&Peer::Address(address)) {
+                    self.processes.handle_input(node, link_up_input(peer));
                 }
             }
             NodeOutput::Reply { id, reply } => self.checker.check_reply(self.processes.now, node, id, reply),

@@ -52,7 +52,7 @@ pub(super) struct Group {
     /// Whether messages may be forged in ways that their receiver cannot detect.
     pub(super) allows_forgery: bool,
     /// Whether a forged message was delivered. From then on, the members need not agree.
-    pub(super) has_forged: bool,
+    pub(super) has_forged_message: bool,
     pub(super) verbose: bool,
     /// How often each rare situation has occurred.
     pub(super) marks: MarkCounts,
@@ -92,7 +92,7 @@ impl Group {
             committed_entries: SortedMap::new(),
             committed_memberships: vec![membership.clone()],
             last_request_number: 0,
-            has_forged: false,
+            has_forged_message: false,
             verbose: false,
             marks: MarkCounts::default(),
         }
@@ -123,7 +123,7 @@ impl Group {
             roll if roll % 2 == 0 => self.fire_timer(member_index),
             _ => self.restart(member_index),
         }
-        self.drain(member_index);
+        self.drain_outputs(member_index);
         let excess_count = self.messages_in_flight.len().saturating_sub(MESSAGES_IN_FLIGHT_MAX);
         self.messages_in_flight.drain(..excess_count);
     }
@@ -134,7 +134,7 @@ impl Group {
         while !self.members[member_index].pending_writes.is_empty() {
             self.complete_write(member_index);
         }
-        self.drain(member_index);
+        self.drain_outputs(member_index);
         if !self.messages_in_flight.is_empty() {
             let SentMessage { from, message } = self.messages_in_flight.remove(0);
             self.deliver(from, message);
@@ -144,7 +144,7 @@ impl Group {
                 member.now = member.now.max(timer.due_at);
             }
             self.fire_timer(timer.member_index);
-            self.drain(timer.member_index);
+            self.drain_outputs(timer.member_index);
         }
     }
 
@@ -156,7 +156,7 @@ impl Group {
     }
 
     /// Passes an input to a member, without polling it.
-    pub(super) fn handle(&mut self, member_index: usize, input: Input) {
+    pub(super) fn pass_input(&mut self, member_index: usize, input: Input) {
         let member = &mut self.members[member_index];
         if self.verbose {
             println!("{} node {} <- {input:?}", member.now, member.id);
@@ -198,7 +198,7 @@ impl Group {
             return;
         }
         if is_forged {
-            self.has_forged = true;
+            self.has_forged_message = true;
             message.term = Term::new(self.rng.below(FORGED_TERM_END));
         }
         self.deliver(from, message);
@@ -207,8 +207,8 @@ impl Group {
     fn deliver(&mut self, from: NodeId, message: Message) {
         let recipient_index = member_index_of(message.to);
         if self.isolated_member_index != Some(recipient_index) {
-            self.handle(recipient_index, Input::Message { from, message });
-            self.drain(recipient_index);
+            self.pass_input(recipient_index, Input::Message { from, message });
+            self.drain_outputs(recipient_index);
         }
     }
 
@@ -219,7 +219,7 @@ impl Group {
         while let Some(held) = member.held_messages.pop_front_if(|held| held.required_write <= write_number) {
             self.messages_in_flight.push(SentMessage { from: member.id, message: held.message });
         }
-        self.handle(member_index, Input::Persisted(write_number));
+        self.pass_input(member_index, Input::Persisted(write_number));
     }
 
     /// Sends a client's proposal. Three of four go to a leader if there is one, and the others to the given member.
@@ -230,8 +230,8 @@ impl Group {
             _ => member_index,
         };
         let proposal = self.new_proposal(recipient_index);
-        self.handle(recipient_index, Input::Propose(vec![proposal]));
-        self.drain(recipient_index);
+        self.pass_input(recipient_index, Input::Propose(vec![proposal]));
+        self.drain_outputs(recipient_index);
     }
 
     /// Makes a unique proposal, to which the member then owes a reply.
@@ -253,7 +253,7 @@ impl Group {
     }
 
     /// Carries out the outputs of a member.
-    pub(super) fn drain(&mut self, member_index: usize) {
+    pub(super) fn drain_outputs(&mut self, member_index: usize) {
         self.apply_committed(member_index);
         while let Some(output) = self.members[member_index].raft.poll() {
             self.handle_output(member_index, output);
@@ -294,7 +294,7 @@ impl Group {
                 let applied_at_start =
                     member.pending_reads.remove(&round).expect("a read round has one reply");
                 assert!(
-                    applied_at_start <= index || self.has_forged,
+                    applied_at_start <= index || self.has_forged_message,
                     "a read at {index} misses entry {applied_at_start}"
                 );
                 self.marks.add(Mark::Read, 1);
@@ -303,7 +303,8 @@ impl Group {
                 member.pending_reads.remove(&round).expect("a read round has one reply");
             }
             // After a forged message, the rules below need not hold.
-            Output::Standing(_) | Output::Membership(_) | Output::Refused { .. } if self.has_forged => {}
+            Output::Standing(_) | Output::Membership(_) | Output::Refused { .. }
+                if self.has_forged_message => {}
             // The member's role, term or leader has changed.
             Output::Standing(soft_state) => {
                 if soft_state.role == Role::Leader {
@@ -338,8 +339,8 @@ impl Group {
             let Some(entry) = member.unapplied_entries.pop_front() else { return };
             assert_eq!(entry.at.index, member.applied_index.next(), "entries are applied in order");
             member.applied_index = entry.at.index;
-            self.handle(member_index, Input::Applied(entry.at.index));
-            if !self.has_forged {
+            self.pass_input(member_index, Input::Applied(entry.at.index));
+            if !self.has_forged_message {
                 self.check_applied(entry);
             }
         }
@@ -358,7 +359,7 @@ impl Group {
             return;
         }
         if let Content::Change(change) = &entry.content {
-            let next_membership = self.membership().after(change, entry.at.term);
+            let next_membership = self.committed_membership().after(change, entry.at.term);
             self.committed_memberships.push(next_membership.expect("a leader appends only valid changes"));
             self.marks.add(Mark::Changed, 1);
         }
@@ -366,7 +367,7 @@ impl Group {
     }
 
     /// Returns the latest committed membership.
-    pub(super) fn membership(&self) -> &Membership {
+    pub(super) fn committed_membership(&self) -> &Membership {
         self.committed_memberships.last().expect("a group has founders")
     }
 }

@@ -27,10 +27,10 @@ impl Group {
     /// Checks that a random member rejects a drawn snapshot, durable state or message if it is invalid.
     pub(super) fn offer_invalid_input(&mut self) {
         let member_index = self.draw_below(self.members.len());
-        self.drain(member_index);
+        self.drain_outputs(member_index);
         match self.draw_below(8) {
-            0 => self.offer_snapshot(member_index),
-            1 => self.check_damaged_state(member_index),
+            0 => self.check_snapshot_admission(member_index),
+            1 => self.check_start_from_damaged_disk(member_index),
             _ => self.offer_message(member_index),
         }
     }
@@ -77,16 +77,16 @@ impl Group {
             from == member.id || is_impossible(&message, member)
         };
         if is_invalid {
-            self.handle(member_index, Input::Message { from, message: message.clone() });
+            self.pass_input(member_index, Input::Message { from, message: message.clone() });
             let raft = &mut self.members[member_index].raft;
             assert!(matches!(raft.poll(), Some(Output::Refused { .. })), "{message:?} is accepted");
             assert_eq!((raft.standing(), raft.indexes()), state_before, "a rejected message has an effect");
             self.marks.add(Mark::RejectedMessage, 1);
         } else if self.allows_forgery && !is_far_ahead {
-            self.has_forged = true;
-            self.handle(member_index, Input::Message { from, message });
+            self.has_forged_message = true;
+            self.pass_input(member_index, Input::Message { from, message });
         }
-        self.drain(member_index);
+        self.drain_outputs(member_index);
     }
 
     fn random_body(&mut self, member_index: usize) -> Body {
@@ -126,7 +126,7 @@ impl Group {
     }
 
     /// Checks whether a member would admit a drawn snapshot: as its first state when it joins, and from its current leader.
-    fn offer_snapshot(&mut self, member_index: usize) {
+    fn check_snapshot_admission(&mut self, member_index: usize) {
         let position = self.random_position(member_index);
         // The term in which the snapshot is sent.
         let term = self.random_position(member_index).term;
@@ -164,7 +164,7 @@ impl Group {
     }
 
     /// Changes one value in a copy of a disk. A member must start from the copy exactly if it is still consistent.
-    fn check_damaged_state(&mut self, member_index: usize) {
+    fn check_start_from_damaged_disk(&mut self, member_index: usize) {
         let Member { id, now, .. } = self.members[member_index];
         let mut disk = self.members[member_index].disk.clone();
         let mut is_membership_consistent = true;

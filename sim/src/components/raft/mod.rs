@@ -56,10 +56,10 @@ fn run(seed: u64, verbose: bool) -> Outcome {
         }
     }
     // After a forged message, Raft does not guarantee progress.
-    if !group.has_forged {
+    if !group.has_forged_message {
         group.heal();
     }
-    Outcome { marks: group.marks.including(Mark::ALL), ..Outcome::default() }
+    Outcome { marks: group.marks.with_unreached(Mark::ALL), ..Outcome::default() }
 }
 
 /// Runs three voters with steps generated from `tape`, the input of a fuzzer. Returns the number of committed entries.

@@ -36,16 +36,16 @@ impl Group {
             0..=7 => {
                 let proposal_count = self.draw_below(4);
                 let proposals = (0..proposal_count).map(|_| self.new_proposal(member_index)).collect();
-                self.handle(member_index, Input::Propose(proposals));
+                self.pass_input(member_index, Input::Propose(proposals));
             }
             8..=12 => self.start_read_index(member_index),
             13..=20 => self.propose_membership_change(member_index),
             // An internal entry, for which no client waits.
-            21 => self.handle(member_index, Input::Note(Bytes::from_static(b"note"))),
+            21 => self.pass_input(member_index, Input::Note(Bytes::from_static(b"note"))),
             // A leadership transfer.
-            22 => self.handle(member_index, Input::HandOver(peer)),
+            22 => self.pass_input(member_index, Input::HandOver(peer)),
             23 => self.step_down(member_index),
-            24 => self.handle(member_index, Input::Unreachable(peer)),
+            24 => self.pass_input(member_index, Input::Unreachable(peer)),
             // The state machine stalls or resumes.
             25..=27 => self.members[member_index].is_stalled = self.rng.chance(1, 4),
             // A random member is isolated, or the isolation ends.
@@ -57,13 +57,13 @@ impl Group {
             self.try_restore_from_image(member_index);
         }
         if self.rng.chance(3, 4) {
-            self.drain(member_index);
+            self.drain_outputs(member_index);
         }
     }
 
     /// Makes a member step down. Its election timeout may end before its pending writes.
     fn step_down(&mut self, member_index: usize) {
-        self.handle(member_index, Input::StepDown);
+        self.pass_input(member_index, Input::StepDown);
         if self.rng.chance(1, 2) {
             self.fire_timer(member_index);
         }
@@ -75,14 +75,14 @@ impl Group {
         // A linearizable read must see everything that any member has applied before it starts.
         let highest_applied_index = self.highest_applied_index();
         self.members[member_index].pending_reads.insert(read_round, highest_applied_index);
-        self.handle(member_index, Input::ReadIndex(read_round));
+        self.pass_input(member_index, Input::ReadIndex(read_round));
     }
 
     fn propose_membership_change(&mut self, member_index: usize) {
         // The change needs only the ID of the proposal, which is registered as a pending request.
         let request_id = self.new_proposal(member_index).id;
         let change = self.random_mostly_valid_change(member_index);
-        self.handle(member_index, Input::Change { id: Some(request_id), change });
+        self.pass_input(member_index, Input::Change { id: Some(request_id), change });
     }
 
     /// Draws a membership change, preferably one that is valid and neither removes nor suspends a member.
@@ -99,7 +99,7 @@ impl Group {
 
     /// Saves a snapshot of the applied entries, and removes them from the log.
     fn compact(&mut self, member_index: usize) {
-        self.drain(member_index);
+        self.drain_outputs(member_index);
         let member = &mut self.members[member_index];
         let is_installing_snapshot = member.pending_writes.iter().any(|write| write.snapshot.is_some());
         if is_installing_snapshot {
@@ -111,7 +111,7 @@ impl Group {
             Snapshot { at: applied_position, membership: membership.clone(), state: Bytes::new() };
         member.disk.entries.retain(|entry| entry.at.index > applied_position.index);
         let retained_entry_count = self.rng.below(3);
-        self.handle(
+        self.pass_input(
             member_index,
             Input::Compact { at: applied_position, membership, retained: retained_entry_count },
         );
@@ -125,20 +125,20 @@ impl Group {
         let term = sender.raft.standing().term;
         let snapshot = sender.disk.snapshot.clone();
         let recipient_index = member_index_of(to);
-        self.drain(recipient_index);
+        self.drain_outputs(recipient_index);
         let recipient = &mut self.members[recipient_index];
         let admission = recipient.raft.admit_snapshot(from, term, snapshot.at, &snapshot.membership);
         if admission.is_ok() {
             recipient.applied_index = snapshot.at.index;
             recipient.unapplied_entries.clear();
-            self.handle(recipient_index, Input::Install { from, term, snapshot });
+            self.pass_input(recipient_index, Input::Install { from, term, snapshot });
             self.try_restore_from_image(recipient_index);
-            self.drain(recipient_index);
+            self.drain_outputs(recipient_index);
             self.marks.add(Mark::Installed, 1);
         }
         // `SnapshotBehind` means that the follower has already caught up.
         let has_arrived = matches!(admission, Ok(()) | Err(Refusal::SnapshotBehind));
-        self.handle(sender_index, Input::SnapshotSent { to, arrived: has_arrived });
+        self.pass_input(sender_index, Input::SnapshotSent { to, arrived: has_arrived });
     }
 
     /// Replaces a Raft machine with one that is restored from its image, a copy of its in-memory state.
@@ -147,7 +147,7 @@ impl Group {
     fn try_restore_from_image(&mut self, member_index: usize) {
         let member = &mut self.members[member_index];
         let Some(image) = member.raft.image() else { return };
-        if self.has_forged || !member.unapplied_entries.is_empty() {
+        if self.has_forged_message || !member.unapplied_entries.is_empty() {
             return;
         }
         if self.verbose {
@@ -183,12 +183,15 @@ impl Group {
             }
             let has_progressed =
                 |id| self.members[member_index_of(id)].applied_index > applied_before_healing;
-            if self.membership().members().all(has_progressed) {
+            if self.committed_membership().members().all(has_progressed) {
                 self.marks.add(Mark::Healed, 1);
                 return;
             }
         }
         let machines: Vec<_> = self.members.iter().map(|member| &member.raft).collect();
-        panic!("no progress after entry {applied_before_healing} in {:?}: {machines:?}", self.membership());
+        panic!(
+            "no progress after entry {applied_before_healing} in {:?}: {machines:?}",
+            self.committed_membership()
+        );
     }
 }

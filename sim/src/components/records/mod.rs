@@ -67,7 +67,7 @@ marks! {
 pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let mut world = World::new(Seed::new(seed).stream("records", 0), verbose);
     let violation = catch_panic(|| world.run()).err();
-    Outcome { marks: world.marks.including(Mark::ALL), violation, ..Outcome::default() }
+    Outcome { marks: world.marks.with_unreached(Mark::ALL), violation, ..Outcome::default() }
 }
 
 struct World {
@@ -163,17 +163,17 @@ impl World {
     }
 
     fn run(&mut self) {
-        self.register(PEER);
+        self.register_node(PEER);
         self.register_running_process();
         self.create_topic();
-        // `Replicas::settle` runs deferred work, and a busy node handles many inputs between two calls of it.
+        // `Replicas::run_deferred_work` runs deferred work, and a busy node handles many inputs between two calls of it.
         let mean_steps_between_settles = self.pick(&[1, 2, 30]);
         for _ in 0..STEP_COUNT {
-            self.step();
+            self.take_random_step();
             if self.rng.chance(1, mean_steps_between_settles) {
-                self.settle();
+                self.run_deferred_work();
             }
-            self.drain();
+            self.drain_outputs();
             self.replicas.assert_invariants();
         }
         // The faults end here.
@@ -190,7 +190,7 @@ impl World {
         self.flood_with_producers();
     }
 
-    fn step(&mut self) {
+    fn take_random_step(&mut self) {
         match self.rng.below(200) {
             0..35 => self.produce(),
             35..60 => self.consume(),

@@ -23,7 +23,7 @@ const FEATURE_LEVELS: [u16; 2] = [1, 6];
 
 impl World {
     /// Carries out and checks all outputs, and returns them.
-    pub(super) fn drain(&mut self) -> Vec<Output> {
+    pub(super) fn drain_outputs(&mut self) -> Vec<Output> {
         let outputs: Vec<Output> = core::iter::from_fn(|| self.replicas.poll()).collect();
         for output in &outputs {
             self.print_event(output);
@@ -55,11 +55,11 @@ impl World {
     }
 
     /// Lets the replicas *settle*: do their deferred work. They must have none if they claim to be settled.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn run_deferred_work(&mut self) {
         let claimed_to_be_settled = self.replicas.is_settled();
-        let mut output_count = self.drain().len();
+        let mut output_count = self.drain_outputs().len();
         self.replicas.settle(self.now);
-        output_count += self.drain().len();
+        output_count += self.drain_outputs().len();
         assert!(!claimed_to_be_settled || output_count == 0, "settled replicas had {output_count} outputs");
         assert!(self.replicas.is_settled(), "work is left after settling");
     }
@@ -100,22 +100,22 @@ impl World {
         const EXTRA_ROUNDS: usize = 3;
         let round_count = self.pending_reads.len() + EXTRA_ROUNDS;
         for _ in 0..round_count {
-            self.settle();
+            self.run_deferred_work();
             self.complete_write_and_begin_next();
             self.complete_random_read();
             self.apply_isr_proposals();
         }
-        self.settle();
+        self.run_deferred_work();
     }
 
     /// Replaces the process. The old process sees the registration of its successor before it ends.
     pub(super) fn restart(&mut self) {
-        let node_epoch = self.register(NODE_UNDER_TEST);
+        let node_epoch = self.register_node(NODE_UNDER_TEST);
         self.pass_metadata_to_replicas();
         assert_eq!(self.replica().leader(), None, "a superseded process takes part");
         // The old process stops its replicas, which fails all pending requests.
         self.replicas.abandon();
-        self.drain();
+        self.drain_outputs();
         self.assert_all_requests_answered();
         self.unwritten_changes.clear();
         self.pending_reads.clear();
@@ -127,7 +127,7 @@ impl World {
 
     /// Gives the running process a new node epoch, without a restart.
     pub(super) fn register_running_process(&mut self) {
-        let node_epoch = self.register(NODE_UNDER_TEST);
+        let node_epoch = self.register_node(NODE_UNDER_TEST);
         self.enter_node_epoch(node_epoch);
     }
 
@@ -140,7 +140,7 @@ impl World {
     }
 
     /// Registers and unfences a node, and returns its new node epoch.
-    pub(super) fn register(&mut self, node: NodeId) -> NodeEpoch {
+    pub(super) fn register_node(&mut self, node: NodeId) -> NodeEpoch {
         let previous_epoch = self.metadata.node(node).map(|node_metadata| node_metadata.epoch);
         if previous_epoch.is_some() {
             self.fence(node);

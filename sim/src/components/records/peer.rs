@@ -122,7 +122,7 @@ impl World {
         let is_wholly_rejected = !batches.is_empty() && valid_batch_count == 0;
         if is_wholly_rejected {
             // Deferred work is done first, so that only this response can cause the next fetch.
-            self.settle();
+            self.run_deferred_work();
         }
         // The follower's log matches the leader's up to the fetch offset.
         let answer = Answer::Matches { high_watermark, start: leader_log_start };
@@ -131,7 +131,7 @@ impl World {
         if is_wholly_rejected {
             self.replicas.settle(self.now);
             let fetches_again = self
-                .drain()
+                .drain_outputs()
                 .iter()
                 .any(|output| matches!(output, Output::Send { message: Message::Fetch(_), .. }));
             assert!(!fetches_again, "a useless response makes the follower fetch without a pause");
@@ -173,6 +173,6 @@ impl World {
         let delivery = Delivery { partition: self.partition, fetched, records: batches };
         self.print_event(&delivery);
         self.replicas.handle_message(self.now, PEER, Message::Fetched(vec![delivery]));
-        self.drain();
+        self.drain_outputs();
     }
 }

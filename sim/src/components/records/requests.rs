@@ -203,7 +203,7 @@ impl World {
                 "a valid batch was rejected"
             );
             // The request times out, which frees capacity for the next one.
-            self.settle();
+            self.run_deferred_work();
             self.advance_seconds(1);
         }
         for producer in 0..producer_count {
@@ -220,7 +220,7 @@ impl World {
 
     /// Sends a request, and returns its error if it is rejected at once.
     fn send_request(&mut self, partition_request: PartitionRequest) -> Option<PartitionRequestError> {
-        self.drain();
+        self.drain_outputs();
         self.last_request_id = self.last_request_id.next();
         self.print_event(&(self.last_request_id, &partition_request));
         self.pending_requests.insert(self.last_request_id, partition_request.clone());
@@ -231,7 +231,7 @@ impl World {
             (self.partition, required_leader_epoch),
             partition_request,
         );
-        for output in self.drain() {
+        for output in self.drain_outputs() {
             if let Output::Reply { answer: Err(error), .. } = output {
                 return Some(error);
             }

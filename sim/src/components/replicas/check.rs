@@ -11,7 +11,7 @@ impl World {
     pub(super) fn handle_committed(&mut self, host_index: usize, high_watermark: u64) {
         let host = &self.hosts[host_index];
         let log = &host.log;
-        assert!(high_watermark <= log.end(), "what is committed is in the log");
+        assert!(high_watermark <= log.end_offset(), "what is committed is in the log");
         check_isr_has_fetched(host);
         // A deposed leader from before an unclean election may still commit records, which that election has lost.
         if let Some(leader_epoch) = host.leader_epoch()
@@ -19,7 +19,7 @@ impl World {
         {
             return;
         }
-        for offset in log.start..high_watermark {
+        for offset in log.start_offset..high_watermark {
             let Some(record) = log.record_at(offset) else { continue };
             if !self.committed_records.contains_key(&offset) {
                 self.committed_records.insert(offset, record);
@@ -42,14 +42,17 @@ impl World {
             replica.assert_invariants();
             // The replica must know the offsets at which the log on its host begins and ends.
             let extent = replica.log();
-            assert_eq!((extent.start.value(), extent.end.value()), (host.log.start, host.log.end()));
+            assert_eq!(
+                (extent.start.value(), extent.end.value()),
+                (host.log.start_offset, host.log.end_offset())
+            );
             self.check_high_watermark(host, replica.high_watermark().value());
         }
     }
 
     /// Checks that the records before a replica's high watermark are committed, unless they predate an unclean election.
     fn check_high_watermark(&self, host: &Host, high_watermark: u64) {
-        for offset in host.log.start..high_watermark {
+        for offset in host.log.start_offset..high_watermark {
             let stored_record = host.log.record_at(offset);
             let committed_record = self.committed_records.get(&offset).copied();
             if stored_record.is_some_and(|record| record.epoch < self.last_unclean_epoch) {
@@ -106,13 +109,13 @@ impl World {
     /// Checks that each committed record is on a node's disk, unless retention has deleted it.
     fn check_has_committed_records(&self, node: NodeId) {
         let synced_log = &self.hosts[host_index_of(node)].synced_log;
-        for (offset, record) in self.committed_records.range(..synced_log.start) {
+        for (offset, record) in self.committed_records.range(..synced_log.start_offset) {
             assert!(
                 self.deleted_records.contains(record),
                 "node {node} lacks offset {offset}, which was not deleted"
             );
         }
-        for (offset, record) in self.committed_records.range(synced_log.start..) {
+        for (offset, record) in self.committed_records.range(synced_log.start_offset..) {
             let stored_record = synced_log.record_at(*offset);
             assert!(
                 stored_record == Some(*record),
@@ -146,8 +149,8 @@ fn check_isr_has_fetched(host: &Host) {
 
 /// Checks that two logs are equal up to the last offset at which their records have the same epoch.
 fn check_common_prefix(a: &Log, b: &Log) {
-    let overlap_start = a.start.max(b.start);
-    let overlap_end = a.end().min(b.end());
+    let overlap_start = a.start_offset.max(b.start_offset);
+    let overlap_end = a.end_offset().min(b.end_offset());
     let has_same_epoch = |offset: &u64| {
         a.record_at(*offset).map(|record| record.epoch) == b.record_at(*offset).map(|record| record.epoch)
     };

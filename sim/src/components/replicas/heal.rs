@@ -38,8 +38,8 @@ impl World {
                 probe_value = Some(self.last_record_value);
             }
             for host_index in 0..self.hosts.len() {
-                self.sync(host_index);
-                self.fetch(host_index);
+                self.sync_disk(host_index);
+                self.send_fetch(host_index);
             }
             while !self.packets_in_flight.is_empty() {
                 let packet = self.packets_in_flight.remove(0).into_inner();
@@ -130,9 +130,9 @@ impl World {
             let host = &self.hosts[host_index_of(*node)];
             let replica = host.replica.as_ref().expect("it has a replica");
             assert_eq!(replica.high_watermark(), replica.log().end, "all is committed in the end, at {node}");
-            assert_eq!(host.log.end(), leader_host.log.end(), "all have as much in the end");
+            assert_eq!(host.log.end_offset(), leader_host.log.end_offset(), "all have as much in the end");
         }
-        for (offset, value) in self.acknowledged_values.range(leader_host.log.start..) {
+        for (offset, value) in self.acknowledged_values.range(leader_host.log.start_offset..) {
             let stored_value = leader_host.log.record_at(*offset).map(|record| record.value);
             assert_eq!(stored_value, Some(*value), "what was acknowledged at {offset} is there in the end");
         }

@@ -35,47 +35,47 @@ const RECORD_BYTES: usize = 8;
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Log {
     /// Offset of the first record.
-    pub(super) start: u64,
+    pub(super) start_offset: u64,
     pub(super) records: Vec<Record>,
 }
 
 impl Log {
     /// Returns the offset after the last record.
-    pub(super) fn end(&self) -> u64 {
-        self.start + to_u64(self.records.len())
+    pub(super) fn end_offset(&self) -> u64 {
+        self.start_offset + to_u64(self.records.len())
     }
 
     pub(super) fn record_at(&self, offset: u64) -> Option<Record> {
-        if offset < self.start {
+        if offset < self.start_offset {
             return None;
         }
-        self.records.get(to_usize(offset - self.start)).copied()
+        self.records.get(to_usize(offset - self.start_offset)).copied()
     }
 
     pub(super) fn append(&mut self, batch: &Batch) {
-        assert_eq!(batch.first.value(), self.end(), "records come at the end of the log");
+        assert_eq!(batch.first.value(), self.end_offset(), "records come at the end of the log");
         let values = decode_values(&batch.records);
         self.records.extend(values.map(|value| Record { epoch: batch.epoch, value }));
-        assert_eq!(batch.end().value(), self.end(), "a batch has as many records as it says");
+        assert_eq!(batch.end().value(), self.end_offset(), "a batch has as many records as it says");
     }
 
     /// Removes the records from `new_end` on.
     pub(super) fn truncate(&mut self, new_end: u64) {
-        let kept_count = new_end.saturating_sub(self.start);
+        let kept_count = new_end.saturating_sub(self.start_offset);
         self.records.truncate(to_usize(kept_count));
     }
 
     /// Removes the records before `new_start`.
-    pub(super) fn trim(&mut self, new_start: u64) {
-        let trimmed_count = new_start.saturating_sub(self.start);
+    pub(super) fn delete_before(&mut self, new_start: u64) {
+        let trimmed_count = new_start.saturating_sub(self.start_offset);
         self.records.drain(..to_usize(trimmed_count));
-        self.start = new_start;
+        self.start_offset = new_start;
     }
 
     /// Returns up to `records_max` records from `first_offset` on, in batches of one epoch each.
-    pub(super) fn read(&self, first_offset: u64, records_max: usize) -> Vec<Batch> {
+    pub(super) fn read_batches(&self, first_offset: u64, records_max: usize) -> Vec<Batch> {
         let mut batches: Vec<Batch> = Vec::new();
-        let first_position = to_usize(first_offset - self.start);
+        let first_position = to_usize(first_offset - self.start_offset);
         let records = self.records.iter().skip(first_position).take(records_max);
         for (offset, record) in (first_offset..).zip(records) {
             let bytes = record.value.to_le_bytes();
@@ -100,7 +100,7 @@ impl Log {
     /// Returns the start offset of each leader epoch in the log.
     fn epochs(&self) -> Epochs {
         let mut epochs = Epochs::default();
-        for (offset, record) in (self.start..).zip(&self.records) {
+        for (offset, record) in (self.start_offset..).zip(&self.records) {
             epochs.begin(record.epoch, Offset::new(offset));
         }
         epochs
@@ -143,7 +143,7 @@ pub(super) struct Host {
     pub(super) synced_log: Log,
     pub(super) pending_sync: Option<PendingSync>,
     /// Whether the log has changes that are not being synced yet.
-    pub(super) is_dirty: bool,
+    pub(super) needs_sync: bool,
     /// High watermark that was stored with the last sync.
     pub(super) stored_high_watermark: u64,
     /// For each follower, the leader epoch of the last fetch that this node has answered.
@@ -154,7 +154,7 @@ pub(super) struct Host {
 impl Hash for Host {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         (self.disk_token, self.is_up, self.node_epoch, &self.replica).hash(hasher);
-        (&self.log, &self.synced_log, &self.pending_sync, self.is_dirty, self.stored_high_watermark)
+        (&self.log, &self.synced_log, &self.pending_sync, self.needs_sync, self.stored_high_watermark)
             .hash(hasher);
     }
 }
@@ -172,7 +172,7 @@ impl Host {
             log: Log::default(),
             synced_log: Log::default(),
             pending_sync: None,
-            is_dirty: false,
+            needs_sync: false,
             stored_high_watermark: 0,
             answered_fetch_epochs: SortedMap::new(),
         }
@@ -185,8 +185,8 @@ impl Host {
 
     /// Returns what a replica reads from the disk when it starts. All records of that log count as durable.
     pub(super) fn stored_state(&self) -> Stored {
-        let start = Offset::new(self.log.start);
-        let end = Offset::new(self.log.end());
+        let start = Offset::new(self.log.start_offset);
+        let end = Offset::new(self.log.end_offset());
         Stored {
             log: Extent::stored(start, end),
             epochs: self.log.epochs(),
@@ -199,7 +199,7 @@ impl Host {
         self.log = Log::default();
         self.synced_log = Log::default();
         self.pending_sync = None;
-        self.is_dirty = false;
+        self.needs_sync = false;
         self.stored_high_watermark = 0;
     }
 

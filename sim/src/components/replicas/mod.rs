@@ -39,7 +39,7 @@ const TAPE_BYTES_PER_STEP: usize = 3;
 #[must_use]
 pub fn run_seed(seed: u64, step_count: u64, verbose: bool) -> Outcome {
     let mut world = World::new(Seed::new(seed).stream("replicas", 0));
-    world.trace = seed;
+    world.trace_hash = seed;
     world.verbose = verbose;
     run(world, step_count)
 }
@@ -65,5 +65,5 @@ fn run(mut world: World, step_count: u64) -> Outcome {
         world.heal();
     });
     let violation = result.err().map(|panic_message| format!("at step {current_step}: {panic_message}"));
-    Outcome { trace: world.trace, marks: world.marks.including(Mark::ALL), violation }
+    Outcome { trace_hash: world.trace_hash, marks: world.marks.with_unreached(Mark::ALL), violation }
 }

@@ -85,16 +85,16 @@ pub enum Event {
 
 /// The replicas, and the events that may still happen.
 #[derive(Clone)]
-pub struct Small {
+pub struct SmallReplicaSet {
     world: World,
     remaining: Budget,
 }
 
-impl Small {
+impl SmallReplicaSet {
     /// Creates three replicas of an empty partition. All are in sync, and `min_in_sync` is 2.
     #[must_use]
-    pub fn new(budget: Budget) -> Small {
-        Small { world: World::small(), remaining: budget }
+    pub fn new(budget: Budget) -> SmallReplicaSet {
+        SmallReplicaSet { world: World::small(), remaining: budget }
     }
 
     /// Appends the events that can happen to one host next.
@@ -116,7 +116,7 @@ impl Small {
             if !self.has_fetch_in_flight(host_index) && replica.fetch().is_some() {
                 events.push(Event::Fetch(host_index));
             }
-            if host.is_dirty || host.pending_sync.is_some() {
+            if host.needs_sync || host.pending_sync.is_some() {
                 events.push(Event::Sync(host_index));
             }
             let is_leader = replica.leads().is_some();
@@ -157,7 +157,7 @@ impl Small {
     }
 }
 
-impl SmallWorld for Small {
+impl SmallWorld for SmallReplicaSet {
     type Event = Event;
 
     fn events(&self) -> Vec<Event> {
@@ -190,7 +190,7 @@ impl SmallWorld for Small {
                 remaining.records -= 1;
                 world.produce_one(host_index, Acks::All);
             }
-            Event::Fetch(host_index) => world.fetch(host_index),
+            Event::Fetch(host_index) => world.send_fetch(host_index),
             Event::Deliver(fingerprint) | Event::Repeat(fingerprint) => {
                 let position =
                     world.packets_in_flight.iter().position(|packet| packet.fingerprint() == fingerprint);
@@ -205,7 +205,7 @@ impl SmallWorld for Small {
             Event::ApplyMetadata { host: host_index, view } => world.apply_view(host_index, view),
             Event::Crash { host: host_index, completes_sync } => {
                 remaining.crashes -= 1;
-                world.crash_with(host_index, completes_sync);
+                world.crash_with_sync_outcome(host_index, completes_sync);
             }
             Event::LoseDisk(host_index) => {
                 remaining.disks -= 1;

@@ -38,7 +38,7 @@ impl World {
         match self.rng.below(100) {
             0..=10 if needs_unclean_election => self.elect_uncleanly(host_index),
             0..=10 => self.produce_at_random(host_index),
-            11..=34 => self.fetch(host_index),
+            11..=34 => self.send_fetch(host_index),
             35..=64 => self.deliver_random_packet(),
             65..=76 => self.start_or_complete_sync(host_index),
             77..=86 => self.apply_random_view(host_index),
@@ -115,11 +115,11 @@ impl World {
         if acks != Acks::None {
             self.pending_produces.insert(request_id, PendingProduce { host_index, acks, values });
         }
-        self.drain(host_index);
+        self.drain_effects(host_index);
     }
 
     /// Sends a fetch from a follower to its leader.
-    pub(super) fn fetch(&mut self, host_index: usize) {
+    pub(super) fn send_fetch(&mut self, host_index: usize) {
         let Some(replica) = &self.hosts[host_index].replica else { return };
         let Some((leader, fetch)) = replica.fetch() else { return };
         self.send(Packet::Fetch { from: host_index, to: host_index_of(leader), fetch });
@@ -186,7 +186,7 @@ impl World {
             Packet::Refused { to, leader_epoch, epoch: partition_epoch, refusal } => {
                 let Some(replica) = &mut self.hosts[to].replica else { return };
                 replica.refused(self.now, leader_epoch, partition_epoch, &refusal);
-                self.drain(to);
+                self.drain_effects(to);
             }
         }
     }
@@ -209,9 +209,9 @@ impl World {
         }
         let logs_match = matches!(response.answer, Answer::Matches { .. });
         let fetch_offset = fetch.at.value();
-        let records = if logs_match { host.log.read(fetch_offset, records_max) } else { Vec::new() };
+        let records = if logs_match { host.log.read_batches(fetch_offset, records_max) } else { Vec::new() };
         self.send(Packet::Fetched { to: follower_index, fetched: response, records });
-        self.drain(leader_index);
+        self.drain_effects(leader_index);
     }
 
     fn deliver_fetch_response(&mut self, follower_index: usize, response: &Fetched, batches: Vec<Batch>) {
@@ -225,11 +225,11 @@ impl World {
         {
             assert!(!was_applied, "a response for another log is used");
         }
-        self.drain(follower_index);
+        self.drain_effects(follower_index);
     }
 
     /// Syncs a host's disk. That takes two events: the start of the sync and its completion.
-    pub(super) fn sync(&mut self, host_index: usize) {
+    pub(super) fn sync_disk(&mut self, host_index: usize) {
         self.start_or_complete_sync(host_index);
         self.start_or_complete_sync(host_index);
     }
@@ -243,20 +243,20 @@ impl World {
                 host.synced_log = log;
                 host.stored_high_watermark = high_watermark;
                 replica.written(synced_offsets);
-                let synced_end = host.synced_log.end();
+                let synced_end = host.synced_log.end_offset();
                 let node = host.node;
                 self.print_event(|| format!("  node {node} has synced up to {synced_end}"));
             }
-            None if host.is_dirty => {
+            None if host.needs_sync => {
                 let high_watermark = replica.high_watermark().value();
                 let offsets_to_sync = replica.mark();
                 host.pending_sync =
                     Some(PendingSync { mark: offsets_to_sync, log: host.log.clone(), high_watermark });
-                host.is_dirty = false;
+                host.needs_sync = false;
             }
             None => {}
         }
-        self.drain(host_index);
+        self.drain_effects(host_index);
     }
 
     /// Lets a node apply newer metadata, perhaps with some changes skipped.
@@ -281,7 +281,7 @@ impl World {
             if replica.deadline().is_some_and(|due_at| due_at <= now) {
                 replica.handle_timeout(now);
                 assert!(replica.deadline().is_none_or(|due_at| due_at > now), "a timeout leaves nothing due");
-                self.drain(host_index);
+                self.drain_effects(host_index);
             }
         }
     }
@@ -439,7 +439,7 @@ impl World {
         let Some(replica) = &mut self.hosts[host_index].replica else { return };
         let new_start = replica.trim(Offset::new(requested_start)).value();
         let log = &self.hosts[host_index].log;
-        self.deleted_records.extend((log.start..new_start).filter_map(|offset| log.record_at(offset)));
-        self.drain(host_index);
+        self.deleted_records.extend((log.start_offset..new_start).filter_map(|offset| log.record_at(offset)));
+        self.drain_effects(host_index);
     }
 }

@@ -136,7 +136,7 @@ pub(super) struct World {
     /// How often each rare situation has occurred.
     pub(super) marks: MarkCounts,
     /// Running hash of the replicas' effects, which shows whether a run is deterministic.
-    pub(super) trace: u64,
+    pub(super) trace_hash: u64,
     /// Whether to print what happens.
     pub(super) verbose: bool,
 }
@@ -152,7 +152,7 @@ impl World {
             spares_leader,
             allows_unclean_elections,
             // Creating the cluster is not part of the trace.
-            trace: 0,
+            trace_hash: 0,
             ..World::with_nodes(NODE_COUNT, rng, min_in_sync, disk_losses_left)
         }
     }
@@ -204,7 +204,7 @@ impl World {
             lost_host_index: None,
             is_fault_free: false,
             marks: MarkCounts::default(),
-            trace: 0,
+            trace_hash: 0,
             verbose: false,
         };
         for host_index in 0..world.hosts.len() {
@@ -313,11 +313,11 @@ impl World {
                 Replica::start(node_and_epoch, self.partition_id, SETTINGS, host.stored_state(), view, now);
             host.replica = Some(replica);
         }
-        self.drain(host_index);
+        self.drain_effects(host_index);
     }
 
     /// Carries out the effects of a node's replica.
-    pub(super) fn drain(&mut self, host_index: usize) {
+    pub(super) fn drain_effects(&mut self, host_index: usize) {
         while let Some(effect) = self.hosts[host_index].replica.as_mut().and_then(Replica::poll) {
             self.mix_into_trace(to_u64(host_index));
             self.print_event(|| format!("  node {} wants {effect:?}", self.hosts[host_index].node));
@@ -325,24 +325,24 @@ impl World {
             match effect {
                 Effect::Append(batch) => {
                     // The shift keeps the end offset apart from the host index in the trace.
-                    self.trace ^= batch.end().value() << 8;
+                    self.trace_hash ^= batch.end().value() << 8;
                     host.log.append(&batch);
-                    host.is_dirty = true;
+                    host.needs_sync = true;
                 }
                 Effect::Truncate(end_offset) => {
                     host.log.truncate(end_offset.value());
-                    host.is_dirty = true;
+                    host.needs_sync = true;
                 }
                 Effect::Trim(start_offset) => {
                     self.marks.add(Mark::Trimmed, 1);
-                    host.log.trim(start_offset.value());
-                    host.is_dirty = true;
+                    host.log.delete_before(start_offset.value());
+                    host.needs_sync = true;
                 }
                 // The replica discards its log, and continues at `start_offset`.
                 Effect::Restart(start_offset) => {
                     host.log.records.clear();
-                    host.log.start = start_offset.value();
-                    host.is_dirty = true;
+                    host.log.start_offset = start_offset.value();
+                    host.needs_sync = true;
                 }
                 Effect::Propose(alteration) => self.send(Packet::Alter(alteration)),
                 Effect::Reply { request: request_id, result } => self.check_reply(request_id, result),
@@ -375,7 +375,7 @@ impl World {
         for (offset, value) in (first_offset.value()..).zip(produce.values) {
             let committed_value = self.committed_records.get(&offset).map(|record| record.value);
             let synced_value = host.synced_log.record_at(offset).map(|record| record.value);
-            let is_trimmed = offset < host.synced_log.start;
+            let is_trimmed = offset < host.synced_log.start_offset;
             assert!(is_trimmed || synced_value == Some(value), "what is acknowledged is on the disk");
             let predates_unclean_election =
                 host.log.record_at(offset).is_some_and(|record| record.epoch < self.last_unclean_epoch);
@@ -443,11 +443,11 @@ impl World {
     /// Crashes a process. The disk keeps what was synced, and perhaps also the write in progress.
     pub(super) fn crash(&mut self, host_index: usize) {
         let completes_sync = self.rng.chance(1, 2);
-        self.crash_with(host_index, completes_sync);
+        self.crash_with_sync_outcome(host_index, completes_sync);
     }
 
     /// Crashes a process. `completes_sync` decides whether the sync in progress, if any, reaches the disk.
-    pub(super) fn crash_with(&mut self, host_index: usize, completes_sync: bool) {
+    pub(super) fn crash_with_sync_outcome(&mut self, host_index: usize, completes_sync: bool) {
         let host = &mut *self.hosts[host_index];
         let pending_sync = host.pending_sync.take();
         if completes_sync && let Some(sync) = pending_sync {
@@ -458,7 +458,7 @@ impl World {
         host.is_up = false;
         host.node_epoch = None;
         host.replica = None;
-        host.is_dirty = false;
+        host.needs_sync = false;
         self.pending_produces.retain(|_, produce| produce.host_index != host_index);
         self.marks.add(Mark::Crashed, 1);
         self.print_event(|| format!("  node {} crashes", self.hosts[host_index].node));
@@ -466,7 +466,7 @@ impl World {
 
     /// Replaces a disk with an empty one, or with one that has an old copy of the log.
     pub(super) fn lose_disk(&mut self, host_index: usize) {
-        let log_end = self.rng.below(self.hosts[host_index].log.end() + 1);
+        let log_end = self.rng.below(self.hosts[host_index].log.end_offset() + 1);
         self.disk_losses_left -= 1;
         self.replace_disk(host_index, log_end);
     }
@@ -476,8 +476,8 @@ impl World {
         let host = &mut *self.hosts[host_index];
         host.log.truncate(log_end);
         // A copy from before the start of the current log counts as an empty disk.
-        if log_end < host.log.start {
-            host.log.start = 0;
+        if log_end < host.log.start_offset {
+            host.log.start_offset = 0;
             host.log.records.clear();
         }
         host.synced_log = host.log.clone();
@@ -504,6 +504,6 @@ impl World {
     fn mix_into_trace(&mut self, value: u64) {
         const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
         const ROTATION_BITS: u32 = 29;
-        self.trace = (self.trace ^ value).wrapping_mul(GOLDEN_RATIO).rotate_left(ROTATION_BITS);
+        self.trace_hash = (self.trace_hash ^ value).wrapping_mul(GOLDEN_RATIO).rotate_left(ROTATION_BITS);
     }
 }

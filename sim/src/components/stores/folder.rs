@@ -31,10 +31,10 @@ pub(super) struct ProcessFaults {
 
 /// A simulated directory that may switch threads at each call. All threads of a process share it.
 #[derive(Clone)]
-pub(super) struct TurnFolder {
+pub(super) struct ScheduledFolder {
     pub(super) inner: SimFolder,
     /// The scheduler of the process, which lets one thread run at a time.
-    pub(super) turns: Turns,
+    pub(super) scheduler: Turns,
     pub(super) faults: Arc<Mutex<ProcessFaults>>,
     pub(super) stats: Arc<CallStats>,
     pub(super) verbose: bool,
@@ -43,7 +43,7 @@ pub(super) struct TurnFolder {
 #[derive(Debug, Default)]
 pub(super) struct CallStats {
     /// Running hash of all calls, which shows whether a run is deterministic.
-    pub(super) trace: AtomicU64,
+    pub(super) trace_hash: AtomicU64,
     /// Number of background jobs that are running. The log uses them to create its next segment files.
     pub(super) running_job_count: AtomicU64,
     pub(super) started_job_count: AtomicU64,
@@ -53,22 +53,24 @@ pub(super) struct CallStats {
     pub(super) failed_sync_count: AtomicU64,
 }
 
-pub(super) struct TurnFile {
-    folder: TurnFolder,
+pub(super) struct ScheduledFile {
+    folder: ScheduledFolder,
     file: SimFile,
 }
 
-impl TurnFolder {
+impl ScheduledFolder {
     /// Lets other threads run, then traces a call and injects the faults that are due. The caller must hold no lock.
     fn begin_call(&self, description: &str) {
-        self.turns.yield_now();
+        self.scheduler.yield_now();
         self.begin_call_without_yielding(description);
     }
 
     /// Traces a call, and injects the faults that are due.
     fn begin_call_without_yielding(&self, description: &str) {
-        let previous_trace = self.stats.trace.load(Ordering::Relaxed);
-        self.stats.trace.store(xxh3_64_with_seed(description.as_bytes(), previous_trace), Ordering::Relaxed);
+        let previous_trace = self.stats.trace_hash.load(Ordering::Relaxed);
+        self.stats
+            .trace_hash
+            .store(xxh3_64_with_seed(description.as_bytes(), previous_trace), Ordering::Relaxed);
         if self.verbose {
             println!("{description}");
         }
@@ -105,22 +107,22 @@ impl TurnFolder {
     }
 }
 
-impl Folder for TurnFolder {
-    type File = TurnFile;
+impl Folder for ScheduledFolder {
+    type File = ScheduledFile;
 
     fn list(&self) -> io::Result<Vec<String>> {
         self.begin_call("list");
         self.inner.list()
     }
 
-    fn open(&self, name: &str) -> io::Result<TurnFile> {
+    fn open(&self, name: &str) -> io::Result<ScheduledFile> {
         self.begin_call(&format!("open {name}"));
-        Ok(TurnFile { folder: self.clone(), file: self.inner.open(name)? })
+        Ok(ScheduledFile { folder: self.clone(), file: self.inner.open(name)? })
     }
 
-    fn create(&self, name: &str) -> io::Result<TurnFile> {
+    fn create(&self, name: &str) -> io::Result<ScheduledFile> {
         self.begin_call(&format!("create {name}"));
-        Ok(TurnFile { folder: self.clone(), file: self.inner.create(name)? })
+        Ok(ScheduledFile { folder: self.clone(), file: self.inner.create(name)? })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -151,7 +153,7 @@ impl Folder for TurnFolder {
         self.stats.started_job_count.fetch_add(1, Ordering::Relaxed);
         self.stats.running_job_count.fetch_add(1, Ordering::Relaxed);
         let stats = Arc::clone(&self.stats);
-        self.turns.spawn(move || {
+        self.scheduler.spawn(move || {
             job();
             stats.running_job_count.fetch_sub(1, Ordering::Relaxed);
         });
@@ -160,7 +162,7 @@ impl Folder for TurnFolder {
     fn wait_for_jobs(&self) {
         if self.stats.running_job_count.load(Ordering::Relaxed) > 0 {
             self.stats.job_wait_count.fetch_add(1, Ordering::Relaxed);
-            self.turns.wait_until(|| self.stats.running_job_count.load(Ordering::Relaxed) == 0);
+            self.scheduler.wait_until(|| self.stats.running_job_count.load(Ordering::Relaxed) == 0);
         }
     }
 
@@ -169,12 +171,12 @@ impl Folder for TurnFolder {
         self.inner.place()
     }
 
-    fn share(&self) -> TurnFolder {
+    fn share(&self) -> ScheduledFolder {
         self.clone()
     }
 }
 
-impl FileBytes for TurnFile {
+impl FileBytes for ScheduledFile {
     fn length(&self) -> io::Result<u64> {
         self.file.length()
     }

@@ -37,12 +37,16 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     if seed.is_multiple_of(REDB_ONE_IN) {
         let violation = catch_panic(|| check_writes_survive_restarts::<RedbRig>(seed)).err();
         // This test computes no trace, and counts no coverage marks.
-        return Outcome { trace: 0, marks: MarkCounts::default(), violation };
+        return Outcome { trace_hash: 0, marks: MarkCounts::default(), violation };
     }
     let mut simulation = NodeSimulation::new(Seed::new(seed).child("threads of a store", 0), verbose);
     // Both a panic and a returned error are violations.
     let violation = catch_panic(|| simulation.run()).flatten().err();
-    Outcome { trace: simulation.trace(), marks: simulation.marks.including(Mark::ALL), violation }
+    Outcome {
+        trace_hash: simulation.trace_hash(),
+        marks: simulation.marks.with_unreached(Mark::ALL),
+        violation,
+    }
 }
 
 #[cfg(test)]

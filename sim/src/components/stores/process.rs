@@ -12,7 +12,7 @@ use rivven_cluster::raft::Snapshot;
 use rivven_cluster::rng::{Seed, Stream};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::folder::{CallStats, ProcessFaults, TurnFolder};
+use super::folder::{CallStats, ProcessFaults, ScheduledFolder};
 use super::marks::Mark;
 use crate::cluster::storage::busy_disk::DiskFaults;
 use crate::cluster::storage::folder::SimFolder;
@@ -58,8 +58,8 @@ struct PendingSave {
 
 /// A running process.
 struct Process {
-    folder: TurnFolder,
-    store: SegmentStorage<TurnFolder>,
+    folder: ScheduledFolder,
+    store: SegmentStorage<ScheduledFolder>,
     /// The handle that saves snapshots. It is `None` during a save, when the saving thread owns it.
     saver: Option<Box<dyn SnapshotSaver>>,
     pending_save: Option<PendingSave>,
@@ -80,8 +80,8 @@ impl NodeSimulation {
     }
 
     /// Returns a hash of all file system calls so far.
-    pub(super) fn trace(&self) -> u64 {
-        self.stats.trace.load(Ordering::Relaxed)
+    pub(super) fn trace_hash(&self) -> u64 {
+        self.stats.trace_hash.load(Ordering::Relaxed)
     }
 
     /// Runs all processes. Returns the broken rule, if any.
@@ -97,7 +97,7 @@ impl NodeSimulation {
     }
 
     /// Draws the faults of the next process, and returns the directory through which it uses the disk.
-    fn prepare_process(&mut self, process_number: u64) -> TurnFolder {
+    fn prepare_process(&mut self, process_number: u64) -> ScheduledFolder {
         self.disk.set_disk_faults(DiskFaults::default());
         let rng = &mut self.rng;
         // The bound is a random power of two, so that both early and late crashes are common.
@@ -112,9 +112,9 @@ impl NodeSimulation {
             failed_sync_drops_pages: rng.chance(1, 2),
             rng: self.seed.stream("fate", process_number),
         };
-        TurnFolder {
+        ScheduledFolder {
             inner: self.disk.attach(),
-            turns: Turns::new(self.seed.stream("turns", process_number)),
+            scheduler: Turns::new(self.seed.stream("turns", process_number)),
             faults: Arc::new(Mutex::new(faults)),
             stats: Arc::clone(&self.stats),
             verbose: self.verbose,
@@ -122,7 +122,7 @@ impl NodeSimulation {
     }
 
     /// Runs a process until all of its threads have ended.
-    fn run_process(&mut self, process_number: u64, folder: &TurnFolder) -> Result<(), String> {
+    fn run_process(&mut self, process_number: u64, folder: &ScheduledFolder) -> Result<(), String> {
         let failed_syncs_before = self.stats.failed_sync_count.load(Ordering::Relaxed);
         match self.open_and_operate(process_number, folder) {
             Err(ProcessError::Violation(violation)) => {
@@ -138,29 +138,33 @@ impl NodeSimulation {
                 self.kill_process(folder);
             }
             // The process has finished, or an injected crash explains its error.
-            Ok(()) | Err(ProcessError::Store(_) | ProcessError::Ended) => {}
+            Ok(()) | Err(ProcessError::Store(_) | ProcessError::Crashed) => {}
         }
-        folder.turns.wait_for_all();
+        folder.scheduler.wait_for_all();
         self.disk.settle();
-        match folder.turns.first_panic() {
+        match folder.scheduler.first_panic() {
             Some(message) => Err(message),
             None => Ok(()),
         }
     }
 
     /// Crashes the process without a power loss.
-    fn kill_process(&mut self, folder: &TurnFolder) {
+    fn kill_process(&mut self, folder: &ScheduledFolder) {
         folder.inner.cut(CrashMode::Killed, &mut self.rng);
     }
 
     /// Opens the store, and carries out operations.
-    fn open_and_operate(&mut self, process_number: u64, folder: &TurnFolder) -> Result<(), ProcessError> {
+    fn open_and_operate(
+        &mut self,
+        process_number: u64,
+        folder: &ScheduledFolder,
+    ) -> Result<(), ProcessError> {
         let salt = FIRST_SALT + process_number;
         let ignore_progress = |_| {};
         let mut store =
             SegmentStorage::resume_sized(folder.clone(), &owner(), salt, SEGMENT_BYTES, ignore_progress)?;
         if folder.has_process_ended() {
-            return Err(ProcessError::Ended);
+            return Err(ProcessError::Crashed);
         }
         // The writes of the recovery are complete, so a later crash cannot interrupt them.
         self.disk.settle();
@@ -228,7 +232,7 @@ impl NodeSimulation {
             }
         }
         if let Some(pending_save) = &process.pending_save {
-            process.folder.turns.wait_until(|| lock(&pending_save.outcome).is_some());
+            process.folder.scheduler.wait_until(|| lock(&pending_save.outcome).is_some());
         }
         self.poll_pending_save(process)
     }
@@ -241,7 +245,7 @@ impl NodeSimulation {
             self.unacknowledged_step = Some(step);
             return match write_result {
                 Err(error) => Err(ProcessError::Store(error)),
-                Ok(()) => Err(ProcessError::Ended),
+                Ok(()) => Err(ProcessError::Crashed),
             };
         }
         self.disk.settle();
@@ -253,13 +257,13 @@ impl NodeSimulation {
     /// Starts to save the snapshot that the node wants to save, unless a save is in progress.
     fn start_save(&mut self, process: &mut Process) {
         // The snapshot is taken from the model even if it is not saved, so that no batch refers to it.
-        let snapshot = self.model.take_saved_snapshot();
+        let snapshot = self.model.take_snapshot_to_save();
         let Some(mut saver) = process.saver.take() else { return };
         let Some(snapshot) = snapshot else { return };
         let outcome = Arc::new(Mutex::new(None));
         process.pending_save =
             Some(PendingSave { snapshot: snapshot.clone(), outcome: Arc::clone(&outcome) });
-        process.folder.turns.spawn(move || {
+        process.folder.scheduler.spawn(move || {
             let result = saver.save(&snapshot);
             *lock(&outcome) = Some(SaveOutcome { result, saver });
         });
@@ -275,7 +279,7 @@ impl NodeSimulation {
         process.saver = Some(saver);
         result?;
         if process.folder.has_process_ended() {
-            return Err(ProcessError::Ended);
+            return Err(ProcessError::Crashed);
         }
         self.disk.settle();
         self.model.register_saved_snapshot(pending_save.snapshot);
@@ -320,7 +324,7 @@ enum ProcessError {
     /// An error of the store. A fault may explain it.
     Store(StorageError),
     /// An injected crash has ended the process, although its last call to the store succeeded.
-    Ended,
+    Crashed,
     /// A broken rule.
     Violation(String),
 }

@@ -27,7 +27,7 @@ use rivven_cluster::time::Instant;
 
 use super::theory::{agrees_on_membership, agrees_without_suspects};
 use super::world::{
-    MAIN_SIDE, SEED_MEMBER_COUNT, SPLIT_SIDE, Setting, VERBOSE, World, id_of, is_death, slot_of,
+    MAIN_SIDE, SEED_MEMBER_COUNT, SPLIT_SIDE, Setting, VERBOSE, World, id_of_slot, is_death, slot_of,
 };
 use super::{fleet, over_quic, solo};
 pub use crate::components::Outcome;
@@ -96,7 +96,7 @@ pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     });
     let mut extra_trace_hash = 0;
     let violation = violation.or_else(|| catch_violation(|| run_extra_scenario(seed, &mut extra_trace_hash)));
-    Outcome { trace: trace_hash ^ extra_trace_hash, violation, ..Outcome::default() }
+    Outcome { trace_hash: trace_hash ^ extra_trace_hash, violation, ..Outcome::default() }
 }
 
 /// Runs the extra scenario of a seed, if it has one, and returns its violation. [`over_quic`] and [`solo`] panic
@@ -146,12 +146,12 @@ pub fn play_tape(input: &[u8]) -> Outcome {
         trace_hash = world.trace();
         let checks_agreement = seed % 16 == 15;
         if checks_agreement {
-            heal_and_check(world, &mut trace_hash)
+            heal_and_check_agreement(world, &mut trace_hash)
         } else {
             find_false_conflict_report(&world)
         }
     });
-    Outcome { trace: trace_hash, violation, ..Outcome::default() }
+    Outcome { trace_hash, violation, ..Outcome::default() }
 }
 
 /// Returns the violation that a run found, or the message of its panic.
@@ -171,7 +171,7 @@ fn run_with_faults(mut rng: Stream, seed: u64, trace_hash: &mut u64) -> Option<S
         inject_fault(&mut world, &mut rng);
         *trace_hash = world.trace();
     }
-    heal_and_check(world, trace_hash)
+    heal_and_check_agreement(world, trace_hash)
 }
 
 /// Starts the members on a network that loses datagrams in half of the runs, and corrupts them in a quarter.
@@ -189,7 +189,7 @@ fn start_world(member_count: u64, rng: &mut Stream, seed: u64) -> World {
 }
 
 /// Ends the faults, and waits until the members agree.
-fn heal_and_check(mut world: World, trace_hash: &mut u64) -> Option<String> {
+fn heal_and_check_agreement(mut world: World, trace_hash: &mut u64) -> Option<String> {
     end_faults(&mut world);
     let time_to_agree = world.run_until_done(CHECK_INTERVAL, AGREEMENT_TIMEOUT, all_agree);
     *trace_hash = world.trace();
@@ -364,7 +364,7 @@ fn all_agree(world: &World) -> bool {
     }
     // In a corrupted datagram, a running member may have claimed that it left. The receivers rightly believe that.
     world.running().all(|(observer_slot, swim)| {
-        let state_of = |slot: usize| swim.member(id_of(slot)).map(|member| member.state);
+        let state_of = |slot: usize| swim.member(id_of_slot(slot)).map(|member| member.state);
         let knows_all_running =
             world.running().all(|(slot, _)| matches!(state_of(slot), Some(State::Alive | State::Left)));
         let mut live_members = swim.members().filter(|member| member.state.is_live());
@@ -386,7 +386,7 @@ fn knows_metadata(world: &World, swim: &Swim) -> bool {
 }
 
 /// Describes what one member knows of each member.
-fn describe_table(slot: usize, swim: &Swim) -> String {
+fn describe_member_table(slot: usize, swim: &Swim) -> String {
     let mut entries = Vec::new();
     for member in swim.members() {
         let id = member.record.id;
@@ -397,10 +397,10 @@ fn describe_table(slot: usize, swim: &Swim) -> String {
             member.state, member.since
         ));
     }
-    format!("{} ({:?}, {}): {}", id_of(slot), swim.lifecycle(), swim.size(), entries.join(", "))
+    format!("{} ({:?}, {}): {}", id_of_slot(slot), swim.lifecycle(), swim.size(), entries.join(", "))
 }
 
 fn describe_disagreement(world: &World) -> String {
-    let tables: Vec<String> = world.running().map(|(slot, swim)| describe_table(slot, swim)).collect();
+    let tables: Vec<String> = world.running().map(|(slot, swim)| describe_member_table(slot, swim)).collect();
     format!("no agreement within {AGREEMENT_TIMEOUT:?}:\n  {}", tables.join("\n  "))
 }

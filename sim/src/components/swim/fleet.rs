@@ -15,8 +15,8 @@ use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::swim::{Event, Input, METADATA_INLINE_MAX, State};
 
-use super::theory::{agrees_on_membership, longest_suspicion_timeout, mass_failure_limit};
-use super::world::{PORT, SEED_MEMBER_COUNT, Setting, World, address_of, id_of, is_death};
+use super::theory::{agrees_on_membership, longest_suspicion_timeout, mass_failure_detection_bound};
+use super::world::{PORT, SEED_MEMBER_COUNT, Setting, World, address_of, id_of_slot, is_death};
 use crate::kit::runtime::choice::pick;
 
 /// Time between two checks of whether a scenario has reached its goal.
@@ -27,7 +27,7 @@ const MERGE_TIMEOUT: Duration = Duration::from_secs(90);
 const METADATA_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Draws from `low..high`, which excludes `high`.
-fn between(rng: &mut Stream, low: usize, high: usize) -> usize {
+fn draw_between(rng: &mut Stream, low: usize, high: usize) -> usize {
     to_usize(rng.between(to_u64(low), to_u64(high)))
 }
 
@@ -38,8 +38,8 @@ fn between(rng: &mut Stream, low: usize, high: usize) -> usize {
 pub fn start_partitioned(seed: u64, trace_hash: &mut u64) -> Option<String> {
     let mut rng = Seed::new(seed).stream("start apart", 0);
     // The result is always 2. The draw stays, because the later draws of each seed depend on it.
-    let group_count = between(&mut rng, 2, 3);
-    let group_size = between(&mut rng, 2, 6);
+    let group_count = draw_between(&mut rng, 2, 3);
+    let group_size = draw_between(&mut rng, 2, 6);
     let member_count = group_count * group_size;
     let dns_name: PeerName = "service:7946".parse().expect("a name");
     let mut seed_names = vec![dns_name.clone()];
@@ -83,14 +83,14 @@ pub fn start_partitioned(seed: u64, trace_hash: &mut u64) -> Option<String> {
 /// Crashes more than half of the members at once. All survivors must declare them dead in time, and no other member.
 pub fn crash_majority(seed: u64, trace_hash: &mut u64) -> Option<String> {
     let mut rng = Seed::new(seed).stream("vanish", 0);
-    let member_count = between(&mut rng, 8, 40);
+    let member_count = draw_between(&mut rng, 8, 40);
     let has_single_survivor = rng.chance(1, 2);
     let survivor_count_max = if has_single_survivor { 1 } else { member_count / 2 - 1 };
-    let survivor_count = between(&mut rng, 1, survivor_count_max + 1);
+    let survivor_count = draw_between(&mut rng, 1, survivor_count_max + 1);
     let is_lossy = rng.below(2) == 1;
     let drawn_loss_ppm = rng.below(50_000);
     let loss_ppm = if is_lossy { drawn_loss_ppm } else { 0 };
-    let zone_count = between(&mut rng, 1, 3);
+    let zone_count = draw_between(&mut rng, 1, 3);
     let mut world = World::new(Setting { loss_ppm, zone_count, ..Setting::new(member_count, seed) });
     world.checks_each_step = true;
     world.event_filter = is_death;
@@ -98,13 +98,13 @@ pub fn crash_majority(seed: u64, trace_hash: &mut u64) -> Option<String> {
     for slot in survivor_count..member_count {
         world.crash(slot);
     }
-    let timeout = mass_failure_limit(member_count);
+    let timeout = mass_failure_detection_bound(member_count);
     let time_to_detect = world.run_until_done(CHECK_INTERVAL, timeout, |world| {
         // `size` counts the members that a survivor considers live.
         world.running().all(|(_, swim)| swim.size() <= survivor_count)
     });
     *trace_hash = world.trace();
-    if let Some(death) = world.deaths(..survivor_count).next() {
+    if let Some(death) = world.death_reports_about(..survivor_count).next() {
         return Some(format!("{death:?}, but that member runs"));
     }
     time_to_detect.is_none().then(|| {
@@ -118,9 +118,9 @@ pub fn crash_majority(seed: u64, trace_hash: &mut u64) -> Option<String> {
 /// it has probed. If the isolation lasts less than the whole timeout, no other member may be declared dead.
 pub fn isolate_member(seed: u64, trace_hash: &mut u64) -> Option<String> {
     let mut rng = Seed::new(seed).stream("cut off", 0);
-    let member_count = between(&mut rng, 12, 30);
+    let member_count = draw_between(&mut rng, 12, 30);
     // The result is always 1. The draw stays, because the later draws of each seed depend on it.
-    let isolated_count = between(&mut rng, 1, 2);
+    let isolated_count = draw_between(&mut rng, 1, 2);
     let mut world = World::new(Setting::new(member_count, seed));
     world.checks_each_step = true;
     world.event_filter = |event| matches!(event, Event::Suspected(_) | Event::Dead(_));
@@ -145,7 +145,7 @@ pub fn isolate_member(seed: u64, trace_hash: &mut u64) -> Option<String> {
     world.heal_partition();
     world.run_for(suspicion_timeout_max);
     *trace_hash = world.trace();
-    if let Some(death) = world.deaths(isolated_count..).next() {
+    if let Some(death) = world.death_reports_about(isolated_count..).next() {
         return Some(format!(
             "{death:?} after {isolated_count} of {member_count} were cut off for {isolation_time:?}"
         ));
@@ -162,7 +162,7 @@ pub fn isolate_member(seed: u64, trace_hash: &mut u64) -> Option<String> {
 /// restart no member may have to refute a suspicion or another stale record of itself.
 pub fn update_metadata(seed: u64, trace_hash: &mut u64) -> Option<String> {
     let mut rng = Seed::new(seed).stream("update metadata", 0);
-    let member_count = between(&mut rng, 10, 16);
+    let member_count = draw_between(&mut rng, 10, 16);
     // With a long latency, an owner changes its metadata while answers are in flight.
     let latency = Duration::from_millis(1)..Duration::from_millis(rng.between(2, 200));
     let mut world = World::new(Setting { latency, ..Setting::new(member_count, seed) });
@@ -223,7 +223,7 @@ fn find_metadata_regression(
 ) -> Option<String> {
     for (reader, swim) in world.running() {
         for owner in 0..world.slot_count() {
-            let round = swim.metadata(id_of(owner)).first().copied();
+            let round = swim.metadata(id_of_slot(owner)).first().copied();
             let view = MetadataView { reader, reader_boot_number: swim.record().boot, owner };
             let previous_round = last_read_rounds.insert(view, round).flatten();
             let has_owner_restarted = world.swim(owner).is_some_and(|process| process.record().boot > 1);

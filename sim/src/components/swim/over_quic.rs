@@ -16,7 +16,7 @@ use rivven_cluster::{SwimConfig, SwimNode};
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::world::identities::{authority, credentials, node_id};
-use crate::components::wire::{ALL_SOCKETS_NAME, Wire, run_paused};
+use crate::components::wire::{ALL_SOCKETS_NAME, Wire, run_with_paused_clock};
 use crate::kit::runtime::choice::{below, pick};
 
 /// Time in which the members must agree: the longest suspicion timeout, plus some protocol periods.
@@ -56,7 +56,7 @@ enum Mistake {
     BindsOtherAddressFamily,
     CertificateOfOtherAuthority,
     MemberOfOtherCluster,
-    SeedOfOtherAddressFamily,
+    PeerOfOtherAddressFamily,
 }
 
 const MISTAKES: [Mistake; 7] = [
@@ -66,7 +66,7 @@ const MISTAKES: [Mistake; 7] = [
     Mistake::BindsOtherAddressFamily,
     Mistake::CertificateOfOtherAuthority,
     Mistake::MemberOfOtherCluster,
-    Mistake::SeedOfOtherAddressFamily,
+    Mistake::PeerOfOtherAddressFamily,
 ];
 
 struct World {
@@ -75,7 +75,7 @@ struct World {
     rng: Stream,
     is_ipv6: bool,
     /// Whether all members share the loopback address, and differ only in their ports.
-    is_one_host: bool,
+    is_single_host: bool,
     /// The running members, by their numbers.
     members: SortedMap<u8, Member>,
 }
@@ -89,14 +89,14 @@ struct Member {
 /// Runs one random seed, and panics if a rule is violated. Returns the number of datagrams, which stands in for a trace hash.
 pub(super) fn run_seed(seed: u64) -> u64 {
     let seed = Seed::new(seed);
-    run_paused(seed, async {
+    run_with_paused_clock(seed, async {
         let mut rng = seed.stream("members", 0);
         let round_trip = Duration::ZERO;
         let queue_delay_max = Duration::ZERO;
         let mut world = World {
             wire: Wire::new(BANDWIDTH_MBPS, round_trip, queue_delay_max, seed),
             is_ipv6: rng.chance(1, 2),
-            is_one_host: rng.chance(1, 2),
+            is_single_host: rng.chance(1, 2),
             rng,
             members: SortedMap::new(),
         };
@@ -116,8 +116,8 @@ pub(super) fn run_seed(seed: u64) -> u64 {
 
 impl World {
     /// Returns a valid configuration with an address of the given family, which may differ from that of the world.
-    fn draw_config(&mut self, member_number: u8, is_ipv6: bool) -> SwimConfig {
-        let ip: IpAddr = match (self.is_one_host, is_ipv6) {
+    fn random_config(&mut self, member_number: u8, is_ipv6: bool) -> SwimConfig {
+        let ip: IpAddr = match (self.is_single_host, is_ipv6) {
             (true, false) => Ipv4Addr::LOCALHOST.into(),
             (true, true) => Ipv6Addr::LOCALHOST.into(),
             (false, false) => Ipv4Addr::new(192, 0, 2, member_number).into(),
@@ -125,7 +125,7 @@ impl World {
         };
         let address = SocketAddr::new(ip, 7000 + u16::from(member_number));
         // Only loopback members bind the wildcard address. Any other would ask the real operating system for a route.
-        let binds_wildcard = self.is_one_host && is_ipv6 == self.is_ipv6 && self.rng.chance(1, 2);
+        let binds_wildcard = self.is_single_host && is_ipv6 == self.is_ipv6 && self.rng.chance(1, 2);
         let mut peer_names = vec![ALL_SOCKETS_NAME.to_owned()];
         if binds_wildcard && !is_ipv6 {
             // This second loopback address leads to the member's own socket, which the member must recognize.
@@ -153,7 +153,7 @@ impl World {
         let disturbance = *pick(&mut self.rng, &WEIGHTED_DISTURBANCES);
         match (running_member, disturbance) {
             (None, _) => {
-                let config = self.draw_config(member_number, self.is_ipv6);
+                let config = self.random_config(member_number, self.is_ipv6);
                 let node = self.start(config).expect("a member starts");
                 self.members.insert(member_number, Member { node, metadata: Vec::new() });
             }
@@ -202,8 +202,8 @@ impl World {
 
     /// Starts a second process with the certificate of the first member. One of the two must report the conflict.
     async fn check_cloned_member(&mut self) {
-        let credentials = self.draw_config(FIRST_MEMBER, self.is_ipv6).credentials;
-        let config = SwimConfig { credentials, ..self.draw_config(CLONE_MEMBER, self.is_ipv6) };
+        let credentials = self.random_config(FIRST_MEMBER, self.is_ipv6).credentials;
+        let config = SwimConfig { credentials, ..self.random_config(CLONE_MEMBER, self.is_ipv6) };
         let clone = self.start(config).expect("a clone starts");
         let (clone_events, original_events) =
             tokio::join!(collect_events(&clone), collect_events(&self.members[&FIRST_MEMBER].node));
@@ -214,8 +214,8 @@ impl World {
 
     /// Starts a member with one mistake in its configuration, and checks that the mistake is reported.
     async fn check_misconfigured_member(&mut self) {
-        let mut config = self.draw_config(MISCONFIGURED_MEMBER, self.is_ipv6);
-        let other_family_config = self.draw_config(MISCONFIGURED_MEMBER, !self.is_ipv6);
+        let mut config = self.random_config(MISCONFIGURED_MEMBER, self.is_ipv6);
+        let other_family_config = self.random_config(MISCONFIGURED_MEMBER, !self.is_ipv6);
         let caller = Caller::Node(node_id(MISCONFIGURED_MEMBER.into()));
         // This stays `None` if the member must refuse to start. Otherwise it starts, and cannot dial its peers.
         let mut expected_dial_failure = None;
@@ -236,7 +236,7 @@ impl World {
                 config.credentials = authority(TRUSTED_AUTHORITY).issue(Identity { caller, cluster }).ok();
                 expected_dial_failure = Some(DialFailure::OtherCluster);
             }
-            Mistake::SeedOfOtherAddressFamily => {
+            Mistake::PeerOfOtherAddressFamily => {
                 let peer_address = self.members[&FIRST_MEMBER].node.address();
                 let peer_name = peer_address.to_string().parse().expect("an address is a name");
                 config = SwimConfig { known_peers: vec![peer_name], ..other_family_config };

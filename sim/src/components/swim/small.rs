@@ -23,7 +23,7 @@ use rivven_cluster::swim::{
 };
 use rivven_cluster::time::Instant;
 
-use super::world::{Claim, address_of, id_of, slot_of};
+use super::world::{Claim, address_of, id_of_slot, slot_of};
 use crate::components::shared::Shared;
 use crate::kit::search::explore::{FingerprintHasher, SmallWorld};
 
@@ -144,7 +144,7 @@ impl Hash for Host {
         (self.boot_number, self.now, self.highest_epoch, self.left_epoch).hash(hasher);
         let Some(swim) = &self.swim else { return };
         let to_hashable = |claim: Claim| (claim.epoch, precedence(claim.state));
-        let table = table_of(swim).map(|claim| claim.map(to_hashable));
+        let table = claims_of(swim).map(|claim| claim.map(to_hashable));
         let health_score = swim.health();
         (table, swim.suspicions(), health_score, swim.backlog(), swim.deadline()).hash(hasher);
     }
@@ -152,16 +152,16 @@ impl Hash for Host {
 
 /// The three members, the messages in flight and the events that may still happen.
 #[derive(Clone)]
-pub struct Small {
+pub struct SmallCluster {
     hosts: Vec<Shared<Host>>,
     in_flight: Vec<Shared<Message>>,
     remaining_budget: Budget,
 }
 
-impl Small {
+impl SmallCluster {
     /// Creates three members that know each other.
     #[must_use]
-    pub fn new(budget: Budget) -> Small {
+    pub fn new(budget: Budget) -> SmallCluster {
         let new_host = |slot| {
             let boot_number = 1;
             let swim = start_member(slot, boot_number, Instant::ORIGIN);
@@ -173,11 +173,11 @@ impl Small {
             hosts.iter().filter_map(|host| host.swim.as_ref()).map(|swim| *swim.record()).collect();
         for (slot, host) in hosts.iter_mut().enumerate() {
             let Some(swim) = &mut host.swim else { continue };
-            for peer_record in records.iter().filter(|record| record.id != id_of(slot)) {
+            for peer_record in records.iter().filter(|record| record.id != id_of_slot(slot)) {
                 swim.introduce(peer_record);
             }
         }
-        let mut cluster = Small {
+        let mut cluster = SmallCluster {
             hosts: hosts.into_iter().map(Shared::new).collect(),
             in_flight: Vec::new(),
             remaining_budget: budget,
@@ -198,7 +198,7 @@ impl Small {
     fn step(&mut self, slot: usize, apply_input: impl FnOnce(&mut Swim, Instant)) {
         let host = &mut *self.hosts[slot];
         let Some(swim) = &mut host.swim else { return };
-        let table_before = table_of(swim);
+        let table_before = claims_of(swim);
         apply_input(swim, host.now);
         swim.assert_invariants();
         while let Some(output) = swim.poll() {
@@ -219,13 +219,13 @@ impl Small {
         self.in_flight.sort_by_key(Shared::fingerprint);
         self.in_flight.truncate(IN_FLIGHT_MAX);
         host.highest_epoch = host.highest_epoch.max(swim.record().epoch);
-        let table_after = table_of(swim);
+        let table_after = claims_of(swim);
         self.check_transitions(slot, &table_before, &table_after);
     }
 
     fn deliver(&mut self, message: &Message) {
         let Message { from, to, body } = message.clone();
-        let from_id = id_of(from);
+        let from_id = id_of_slot(from);
         let input = match body {
             MessageBody::Datagram(bytes) => Input::Datagram { from: from_id, via: address_of(from), bytes },
             MessageBody::Question(call, question) => {
@@ -239,7 +239,7 @@ impl Small {
     /// Checks a change of a member's table. A claim is only replaced by a newer one: a later epoch, or a stronger
     /// state in the same epoch (SWIM §4.2). No member is known with an epoch that it never created, or as left
     /// although it did not leave, or as dead without having been a suspect.
-    fn check_transitions(&self, slot: usize, table_before: &Table, table_after: &Table) {
+    fn check_transitions(&self, slot: usize, table_before: &ClaimTable, table_after: &ClaimTable) {
         for (subject, (old_claim, new_claim)) in table_before.iter().zip(table_after).enumerate() {
             let Some(old_claim) = old_claim else { continue };
             let Some(new_claim) = new_claim else { continue };
@@ -271,7 +271,7 @@ impl Small {
     }
 }
 
-impl SmallWorld for Small {
+impl SmallWorld for SmallCluster {
     type Event = Event;
 
     fn events(&self) -> Vec<Event> {
@@ -334,7 +334,7 @@ impl SmallWorld for Small {
                 let mut swim = start_member(slot, host.boot_number, host.now);
                 // The restarted member knows only the IDs and the addresses of the others.
                 for peer in (0..MEMBER_COUNT).filter(|peer| *peer != slot) {
-                    swim.handle(host.now, Input::Met { id: id_of(peer), address: address_of(peer) });
+                    swim.handle(host.now, Input::Met { id: id_of_slot(peer), address: address_of(peer) });
                 }
                 host.highest_epoch = host.highest_epoch.max(swim.record().epoch);
                 host.swim = Some(swim);
@@ -371,11 +371,11 @@ impl SmallWorld for Small {
 }
 
 /// A member's claim about each member, by slot; `None` for a member that it does not know.
-type Table = [Option<Claim>; MEMBER_COUNT];
+type ClaimTable = [Option<Claim>; MEMBER_COUNT];
 
-fn table_of(swim: &Swim) -> Table {
+fn claims_of(swim: &Swim) -> ClaimTable {
     core::array::from_fn(|slot| {
-        let member = swim.member(id_of(slot))?;
+        let member = swim.member(id_of_slot(slot))?;
         Some(Claim { epoch: member.record.epoch, state: member.state })
     })
 }
@@ -392,9 +392,9 @@ fn precedence(state: State) -> u8 {
 
 fn start_member(slot: usize, boot_number: u32, now: Instant) -> Swim {
     let cluster = "small".parse().expect("a name");
-    let mut config = Config::new(id_of(slot), cluster, address_of(slot), boot_number);
+    let mut config = Config::new(id_of_slot(slot), cluster, address_of(slot), boot_number);
     config.timing = TIMING;
-    let unique_process_number = (id_of(slot).value() << BOOT_NUMBER_BITS) | u64::from(boot_number);
+    let unique_process_number = (id_of_slot(slot).value() << BOOT_NUMBER_BITS) | u64::from(boot_number);
     let seed = Seed::new(0).child("member", unique_process_number);
     let wall = WallSeconds(WALL_START_SECONDS + WALL_SECONDS_PER_BOOT * boot_number);
     let persisted_epoch = None;
@@ -408,7 +408,7 @@ fn slot_at(address: SocketAddr) -> usize {
 
 /// Returns the ID that the receiver of a request sees. It includes the requester, so that the answer finds its way back.
 fn combine_call_id(requester: usize, CallId(call): CallId) -> CallId {
-    CallId((call << REQUESTER_ID_BITS) | id_of(requester).value())
+    CallId((call << REQUESTER_ID_BITS) | id_of_slot(requester).value())
 }
 
 /// Returns the requester's slot, and the ID that it gave to the request. This inverts [`combine_call_id`].

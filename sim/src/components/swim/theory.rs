@@ -22,7 +22,7 @@ use rivven_cluster::primitives::{to_u64, to_usize};
 use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::swim::{Caution, Input, State, Stats};
 
-use super::world::{SEED_MEMBER_COUNT, Setting, World, id_of, is_death};
+use super::world::{SEED_MEMBER_COUNT, Setting, World, id_of_slot, is_death};
 
 /// One measured quantity, with the bound that it must meet for the measurement to pass.
 #[derive(Clone, Debug)]
@@ -34,7 +34,7 @@ pub struct Comparison {
     /// Measured value.
     pub measured: String,
     /// Whether the measured value is acceptable.
-    pub holds: bool,
+    pub is_as_expected: bool,
 }
 
 impl Comparison {
@@ -44,7 +44,7 @@ impl Comparison {
             name: name.to_owned(),
             expected: format!("{expected:.3} ± {:.0} %", tolerance * 100.0),
             measured: format!("{measured:.3}"),
-            holds: (measured / expected - 1.0).abs() <= tolerance,
+            is_as_expected: (measured / expected - 1.0).abs() <= tolerance,
         }
     }
 
@@ -54,7 +54,7 @@ impl Comparison {
             name: name.to_owned(),
             expected: format!("at most {limit} {unit}"),
             measured: measured.map_or_else(|| "never".to_owned(), |value| format!("{value:.3} {unit}")),
-            holds: measured.is_some_and(|value| value <= limit),
+            is_as_expected: measured.is_some_and(|value| value <= limit),
         }
     }
 
@@ -110,7 +110,7 @@ fn quantile(values: &[f64], share: f64) -> f64 {
 
 /// Measures the messages per member and period in a quiet cluster.
 #[must_use]
-pub fn quiet_load(member_count: usize, seed: u64) -> Comparison {
+pub fn idle_load(member_count: usize, seed: u64) -> Comparison {
     let mut world = World::new(Setting::new(member_count, seed));
     world.run_for(WARM_UP);
     let datagrams_before = world.datagram_count;
@@ -143,7 +143,9 @@ pub(super) fn agrees_without_suspects(world: &World) -> bool {
 /// Checks that no running member considers the member in `slot` alive or suspect.
 #[must_use]
 pub fn is_dead_to_all(world: &World, slot: usize) -> bool {
-    world.running().all(|(_, swim)| swim.member(id_of(slot)).is_none_or(|member| !member.state.is_live()))
+    world
+        .running()
+        .all(|(_, swim)| swim.member(id_of_slot(slot)).is_none_or(|member| !member.state.is_live()))
 }
 
 /// Measures how quickly `crash_count` crashes are detected. A hundredth of the members crashes at a time.
@@ -218,7 +220,7 @@ pub fn detection(member_count: usize, crash_count: usize, seed: u64) -> Vec<Comp
             name: "crash known to all, periods p50 / p99".to_owned(),
             expected: "(reported)".to_owned(),
             measured: format!("{p50:.1} / {p99:.1}"),
-            holds: true,
+            is_as_expected: true,
         });
     }
     comparisons
@@ -234,7 +236,7 @@ pub fn longest_suspicion_timeout(member_count: usize) -> Duration {
 
 /// Returns the time within which the manual promises that all survivors detect a mass failure.
 #[must_use]
-pub fn mass_failure_limit(member_count: usize) -> Duration {
+pub fn mass_failure_detection_bound(member_count: usize) -> Duration {
     // The manual allows 15 s, plus 1 s for every 64 members, on top of the suspicion timeout.
     longest_suspicion_timeout(member_count) + Duration::from_secs(15 + to_u64(member_count) / 64)
 }
@@ -247,7 +249,7 @@ pub fn mass_failure(member_count: usize, survivor_count: usize, seed: u64) -> Co
     for slot in survivor_count..member_count {
         world.crash(slot);
     }
-    let limit = mass_failure_limit(member_count);
+    let limit = mass_failure_detection_bound(member_count);
     let is_done = |world: &World| world.running().all(|(_, swim)| swim.size() == survivor_count);
     let elapsed = world.run_until_done(Duration::from_millis(500), limit * 4, is_done);
     let name =
@@ -272,7 +274,7 @@ pub fn dissemination(member_count: usize, repetition_count: u64, seed: u64) -> C
         let informed_count_min = member_count - member_count / 10_000;
         let has_spread = |world: &World| {
             let informed_members = world.running().filter(|(_, swim)| {
-                swim.member(id_of(slot)).is_some_and(|member| member.record.epoch == new_epoch)
+                swim.member(id_of_slot(slot)).is_some_and(|member| member.record.epoch == new_epoch)
             });
             informed_members.count() >= informed_count_min
         };
@@ -419,7 +421,7 @@ pub fn pause(member_count: usize, repetition_count: u64, seed: u64) -> Compariso
         world.pause(paused_slot, Duration::from_secs(30));
         world.run_for(Duration::from_secs(90));
         let healthy_slots = paused_slot + 1..;
-        death_count += to_u64(world.deaths(healthy_slots).count());
+        death_count += to_u64(world.death_reports_about(healthy_slots).count());
     }
     let name =
         format!("healthy members declared dead by one that was stopped for 30 s, {repetition_count} runs");
@@ -438,7 +440,7 @@ pub fn lifeguard(seed: u64) -> Vec<Comparison> {
         name: "false deaths of healthy members, plain SWIM against ours".to_owned(),
         expected: "at least 50 times fewer".to_owned(),
         measured: format!("{deaths_without_lifeguard} against {deaths_with_lifeguard}: {factor:.0} times"),
-        holds: factor >= 50.0,
+        is_as_expected: factor >= 50.0,
     }]
 }
 
@@ -461,7 +463,7 @@ fn false_deaths_with_slow_members(caution: Caution, seed: u64) -> u64 {
                 elapsed_ms += pause_ms + 1;
             }
             let healthy_slots = slow_count..;
-            death_count += to_u64(world.deaths(healthy_slots).count());
+            death_count += to_u64(world.death_reports_about(healthy_slots).count());
         }
     }
     death_count

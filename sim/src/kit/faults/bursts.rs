@@ -47,7 +47,7 @@ const SLOW_LEARNER_SYNC_MAX_MS: u64 = 5000;
 const REMAINING_VOTERS_MIN: usize = 2;
 
 /// Draws the fault plan for a user's protocol, from a random subset of `kinds`. All faults end before `until_ms`.
-pub fn bursts(mut rng: Stream, kinds: &[FaultKind], node_count: u64, until_ms: u64) -> Vec<Window> {
+pub fn draw_burst_plan(mut rng: Stream, kinds: &[FaultKind], node_count: u64, until_ms: u64) -> Vec<Window> {
     let possible_kinds = kinds.iter().copied().filter(|kind| node_count >= kind.node_count_min());
     let possible_kinds: Vec<FaultKind> = possible_kinds.collect();
     if possible_kinds.is_empty() {
@@ -196,7 +196,7 @@ impl Plan {
             return;
         }
         let extended_windows = self.windows.iter().chain([&window]);
-        let removed_voter_count = lost_voter_count_max(extended_windows.clone());
+        let removed_voter_count = removed_voter_count_max(extended_windows.clone());
         let remaining_voter_count = to_usize(self.initial_voter_count).saturating_sub(removed_voter_count);
         if window.fault.kind().reduces_voter_count() && remaining_voter_count < REMAINING_VOTERS_MIN {
             return;
@@ -302,7 +302,7 @@ pub(crate) fn minority_size(initial_voter_count: u64, removed_voter_count: usize
 }
 
 /// Returns the maximum number of voters that operators remove or demote in a plan. One `Demotion` demotes up to two.
-pub fn lost_voter_count_max<'a>(windows: impl IntoIterator<Item = &'a Window>) -> usize {
+pub fn removed_voter_count_max<'a>(windows: impl IntoIterator<Item = &'a Window>) -> usize {
     let kinds = windows.into_iter().map(|window| window.fault.kind());
     kinds
         .filter(|kind| kind.reduces_voter_count())

@@ -12,7 +12,7 @@ mod kind;
 mod network;
 mod targeted;
 
-pub use self::bursts::bursts;
+pub use self::bursts::draw_burst_plan;
 pub use self::effects::Effects;
 pub use self::fault::{Ailment, CrashMode, Fault, NODES_MAX_LARGE, Substitute, Window};
 pub use self::kind::{FaultKind, WorldKind};

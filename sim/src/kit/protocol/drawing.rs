@@ -8,7 +8,7 @@ use core::fmt::Debug;
 use super::{Action, RequestId, Trace};
 use crate::kit::faults::Host;
 use crate::kit::report::in_words::MessageId;
-use crate::kit::report::{Kind, Lane, truncated_debug};
+use crate::kit::report::{EventKind, Lane, truncated_debug};
 
 /// Reason why a node gets an input.
 #[derive(Clone, Copy, Debug)]
@@ -45,16 +45,16 @@ fn lane_of(host: Host) -> Lane {
 
 /// Draws the start of a process, which has recovered `record_count` records from its disk.
 pub(super) fn draw_process_start(trace: &Trace, now_ns: u64, node: u64, record_count: usize) {
-    trace.draw(|picture| {
+    trace.update_timeline(|picture| {
         let text = format!("a process starts with {record_count} records");
-        picture.add_event(now_ns, Lane::Node(node), Kind::Start, text);
+        picture.add_event(now_ns, Lane::Node(node), EventKind::Start, text);
     });
 }
 
 /// Draws an input of a node.
 pub(super) fn draw_input(trace: &Trace, now_ns: u64, node: u64, cause: Cause, input: &impl Debug) {
     let lane = Lane::Node(node);
-    trace.draw(|picture| match cause {
+    trace.update_timeline(|picture| match cause {
         Cause::Message(tag) => {
             let text = format!("from {}: {}", lane_of(tag.from), truncated_debug(input));
             picture.add_arrival(now_ns, tag.id_with_receiver(Host(node)), text);
@@ -62,30 +62,30 @@ pub(super) fn draw_input(trace: &Trace, now_ns: u64, node: u64, cause: Cause, in
         Cause::Sync => picture.add_event(
             now_ns,
             lane,
-            Kind::Input,
+            EventKind::Input,
             format!("the sync is done: {}", truncated_debug(input)),
         ),
-        Cause::Timer => picture.add_event(now_ns, lane, Kind::Timeout, truncated_debug(input)),
+        Cause::Timer => picture.add_event(now_ns, lane, EventKind::Timeout, truncated_debug(input)),
     });
 }
 
 /// Draws a call of `handle_timeout` on the sans-IO machine of a node, whose own deadline has come.
 pub(super) fn draw_timeout(trace: &Trace, now_ns: u64, node: u64) {
-    trace.draw(|picture| {
-        picture.add_event(now_ns, Lane::Node(node), Kind::Timeout, "a deadline has come".to_owned());
+    trace.update_timeline(|picture| {
+        picture.add_event(now_ns, Lane::Node(node), EventKind::Timeout, "a deadline has come".to_owned());
     });
 }
 
 /// Draws an output of a node for which the simulator has no [`Action`] to carry out.
 pub(super) fn draw_output_without_action(trace: &Trace, now_ns: u64, node: u64, text: String) {
-    trace.draw(|picture| picture.add_event(now_ns, Lane::Node(node), Kind::Output, text));
+    trace.update_timeline(|picture| picture.add_event(now_ns, Lane::Node(node), EventKind::Output, text));
 }
 
 /// Returns the text for [`draw_output_without_action`], or `None` if the trace has no picture.
 pub(super) fn describe_if_drawing(trace: &Trace, output: &impl Debug) -> Option<String> {
     let mut text = None;
     // The closure runs only if there is a picture.
-    trace.draw(|_picture| text = Some(truncated_debug(output)));
+    trace.update_timeline(|_picture| text = Some(truncated_debug(output)));
     text
 }
 
@@ -96,7 +96,7 @@ pub(super) fn draw_action<I: Debug, R: Debug, A>(
     node: u64,
     action: &Action<I, R, A>,
 ) {
-    trace.draw(|picture| {
+    trace.update_timeline(|picture| {
         let text = match action {
             // `draw_send` and `draw_reply` draw these.
             Action::Send { .. } | Action::Reply { .. } => return,
@@ -105,13 +105,13 @@ pub(super) fn draw_action<I: Debug, R: Debug, A>(
             Action::Wait { after, input } => format!("waits {after:?}, then {}", truncated_debug(input)),
             Action::Mark(mark) => format!("mark: {mark}"),
         };
-        picture.add_event(now_ns, Lane::Node(node), Kind::Output, text);
+        picture.add_event(now_ns, Lane::Node(node), EventKind::Output, text);
     });
 }
 
 /// Draws a message that a node sends, or a request that a client sends.
 pub(super) fn draw_send(trace: &Trace, now_ns: u64, tag: MessageTag, to: u64, input: &impl Debug) {
-    trace.draw(|picture| {
+    trace.update_timeline(|picture| {
         picture.add_send(
             now_ns,
             tag.id_with_receiver(Host(to)),
@@ -128,7 +128,7 @@ pub(super) fn draw_reply(
     request_id: RequestId,
     reply: &impl Debug,
 ) {
-    trace.draw(|picture| {
+    trace.update_timeline(|picture| {
         picture.add_send(
             now_ns,
             tag.id_with_receiver(Host::CLIENTS),
@@ -145,7 +145,7 @@ pub(super) fn draw_reply_arrival(
     request_id: RequestId,
     reply: &impl Debug,
 ) {
-    trace.draw(|picture| {
+    trace.update_timeline(|picture| {
         let text = format!("request {} is answered: {}", request_id.0, truncated_debug(reply));
         picture.add_arrival(now_ns, tag.id_with_receiver(Host::CLIENTS), text);
     });

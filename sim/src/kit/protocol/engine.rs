@@ -188,7 +188,7 @@ impl<P: Protocol> Run<'_, P> {
     fn handle_event(&mut self, event: Event<P>) -> Verdict {
         match event {
             Event::Start { node } => self.start_process(node),
-            Event::Node { node, event } => self.dispatch(node, event),
+            Event::Node { node, event } => self.deliver_to_node(node, event),
             Event::Request { attempt_number } => {
                 self.send_request(attempt_number);
                 Ok(())
@@ -247,7 +247,7 @@ impl<P: Protocol> Run<'_, P> {
     fn check_final_invariants(&mut self) -> Verdict {
         self.protocol.check_end(&self.world)?;
         let register_calls = registers::collect_calls(&self.protocol, &self.world);
-        match registers::check(register_calls) {
+        match registers::check_linearizability(register_calls) {
             Ok(verdict) => verdict?,
             Err(Undecided { .. }) => self.report.undecided = true,
         }

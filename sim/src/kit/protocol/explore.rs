@@ -350,7 +350,7 @@ impl<P: Explorable> State<P> {
     fn check_linearizability_and_end(&self) -> Verdict {
         let register_calls = registers::collect_calls(&self.protocol, &self.world);
         // An outer error means that the check has reached its step limit, which does not happen with so few calls.
-        if let Ok(Err(violation)) = registers::check(register_calls) {
+        if let Ok(Err(violation)) = registers::check_linearizability(register_calls) {
             return Err(violation);
         }
         let is_quiescent =

@@ -24,7 +24,7 @@ impl<P: Protocol> Run<'_, P> {
         self.trace
             .record_text(self.world.now_ns, format_args!("fault {} {verb}: {}", window.id, window.fault));
         let trace_record = Record::Fault { id: window.id, fault: &window.fault, begins: is_active };
-        self.trace.draw(|timeline| timeline.add_record(self.world.now_ns, &trace_record));
+        self.trace.update_timeline(|timeline| timeline.add_record(self.world.now_ns, &trace_record));
         self.network.set_active(window, is_active);
         // A fault of the network has no target node.
         let Some(node_number) = window.fault.target() else { return Ok(()) };
@@ -75,7 +75,7 @@ impl<P: Protocol> Run<'_, P> {
         if self.world.node_mut(node_number).running_process.is_some() {
             self.report.effects.record(window.id, window.fault.kind());
         }
-        self.schedule_timer_event(node_number);
+        self.reschedule_timer_event(node_number);
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "all other kinds are over when they have begun")]
@@ -98,13 +98,13 @@ impl<P: Protocol> Run<'_, P> {
                 let Some(process) = &mut node.running_process else { return Ok(()) };
                 let queued_events = process.resume();
                 for event in queued_events {
-                    self.dispatch(node_number, event)?;
+                    self.deliver_to_node(node_number, event)?;
                 }
             }
             Fault::ClockDrift { .. } => {
                 let no_drift_ppm = 0;
                 node.clock.set_drift(now_ns, no_drift_ppm);
-                self.schedule_timer_event(node_number);
+                self.reschedule_timer_event(node_number);
             }
             Fault::SlowSync { .. } => node.slow_sync_fault = None,
             _ => {}
@@ -137,7 +137,7 @@ impl<P: Protocol> Run<'_, P> {
         node.disk.crash(crash_mode, self.choices.stream(Draw::PowerLoss, window.id));
         let was_running = node.running_process.take().is_some();
         if was_running {
-            self.trace.draw(|timeline| timeline.add_process_end(self.world.now_ns, node_number));
+            self.trace.update_timeline(|timeline| timeline.add_process_end(self.world.now_ns, node_number));
             self.report.effects.record(window.id, kind);
         }
     }

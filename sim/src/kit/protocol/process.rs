@@ -1,6 +1,6 @@
 //! Drives the machine of each node: passes it inputs and the time on its own clock, and performs its actions.
 //!
-//! The calls of `drawing` and `draw` only render the HTML timeline. They do not affect the run.
+//! The calls of `drawing` and `update_timeline` only render the HTML timeline. They do not affect the run.
 
 use rivven_cluster::machine::Machine;
 
@@ -33,7 +33,7 @@ impl<P: Protocol> Run<'_, P> {
 
     /// Passes an event to the process of a node. Queues it while the process is paused, and drops it if the node is
     /// down.
-    pub(super) fn dispatch(&mut self, node_number: u64, event: NodeEvent<P>) -> Verdict {
+    pub(super) fn deliver_to_node(&mut self, node_number: u64, event: NodeEvent<P>) -> Verdict {
         let node = self.world.node_mut(node_number);
         let Some(process) = &mut node.running_process else { return Ok(()) };
         if let Some(queued_events) = &mut process.events_while_paused {
@@ -100,9 +100,10 @@ impl<P: Protocol> Run<'_, P> {
                 // The step is complete.
                 let protocol = &self.protocol;
                 let machine = &process.machine;
-                self.trace
-                    .draw(|timeline| timeline.add_state(now_ns, node_number, protocol.describe(machine)));
-                self.schedule_timer_event(node_number);
+                self.trace.update_timeline(|timeline| {
+                    timeline.add_state(now_ns, node_number, protocol.describe(machine))
+                });
+                self.reschedule_timer_event(node_number);
                 return self.protocol.check(&self.world);
             };
             self.trace.record_text(now_ns, format_args!("node {node_number} -> {output:?}"));
@@ -123,7 +124,7 @@ impl<P: Protocol> Run<'_, P> {
 
     /// Schedules the event for the earliest timer of a node. This is needed after each step and each change of its
     /// clock.
-    pub(super) fn schedule_timer_event(&mut self, node_number: u64) {
+    pub(super) fn reschedule_timer_event(&mut self, node_number: u64) {
         let now_ns = self.world.now_ns;
         let node = self.world.node_mut(node_number);
         let Some(process) = &mut node.running_process else { return };
@@ -134,7 +135,7 @@ impl<P: Protocol> Run<'_, P> {
         // An overdue timer fires now.
         let at_ns = node.clock.world_nanos_at(local_deadline).max(now_ns);
         if process.timer_event_at_ns != Some(at_ns) {
-            // An event that was queued for another time stays in the queue, and `dispatch` ignores it.
+            // An event that was queued for another time stays in the queue, and `deliver_to_node` ignores it.
             process.timer_event_at_ns = Some(at_ns);
             let event = NodeEvent::Timer { process_number: node.process_count, at_ns };
             self.queue.push(at_ns, Event::Node { node: node_number, event });

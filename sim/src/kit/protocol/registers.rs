@@ -4,7 +4,7 @@ use core::ops::Range;
 use std::collections::BTreeSet;
 
 use super::{Protocol, RegisterAction, RegisterCall, Verdict, Violation, World};
-use crate::kit::linearizability::{Undecided, linearizable_calls};
+use crate::kit::linearizability::{Undecided, check_linearizable_calls};
 
 /// End time of a call that got no answer.
 const NEVER_RETURNED: u64 = u64::MAX;
@@ -40,7 +40,7 @@ pub(super) fn collect_calls<P: Protocol>(protocol: &P, world: &World<P>) -> Vec<
 /// search.
 ///
 /// Returns [`Undecided`] if the search reaches its step limit. Otherwise the [`Verdict`] says whether an order exists.
-pub(super) fn check(mut calls: Vec<TimedCall>) -> Result<Verdict, Undecided> {
+pub(super) fn check_linearizability(mut calls: Vec<TimedCall>) -> Result<Verdict, Undecided> {
     let mut read_values = BTreeSet::new();
     let mut compared_keys = BTreeSet::new();
     for TimedCall { call: RegisterCall { key, action }, .. } in &calls {
@@ -67,7 +67,7 @@ pub(super) fn check(mut calls: Vec<TimedCall>) -> Result<Verdict, Undecided> {
         }
         RegisterAction::Read { .. } | RegisterAction::CompareAndSet { .. } => true,
     });
-    let verdict = linearizable_calls(calls.into_iter().map(|timed| (timed.interval_ns, timed.call)))?;
+    let verdict = check_linearizable_calls(calls.into_iter().map(|timed| (timed.interval_ns, timed.call)))?;
     // The checker returns the violation type of clusters. Protocols have their own, whose rule is a string.
     Ok(verdict.map_err(|violation| Violation::new(Violation::LINEARIZABILITY, violation.what)))
 }
@@ -90,9 +90,13 @@ mod tests {
     fn hundreds_of_unanswered_writes_do_not_hide_a_lost_write() {
         let mut calls: Vec<TimedCall> = (1..300).map(|value| write(value..NEVER_RETURNED, value)).collect();
         calls.extend([write(400..410, 1000), read(420..430, 1000), read(440..450, 7)]);
-        assert_eq!(check(calls.clone()), Ok(Ok(())), "the unanswered write of 7 took effect late");
+        assert_eq!(
+            check_linearizability(calls.clone()),
+            Ok(Ok(())),
+            "the unanswered write of 7 took effect late"
+        );
         calls.push(read(460..470, 1000));
-        let verdict = check(calls).expect("the search is short");
+        let verdict = check_linearizability(calls).expect("the search is short");
         assert_eq!(verdict.map_err(|violation| violation.rule), Err(Violation::LINEARIZABILITY.to_owned()));
     }
 }

@@ -79,7 +79,7 @@ impl Scenario {
         let tolerated_kinds: Vec<FaultKind> =
             KINDS.iter().copied().filter(|kind| protocol.survives(*kind)).collect();
         let fault_rng = scenario_seed.stream("faults", 0);
-        let faults = faults::bursts(fault_rng, &tolerated_kinds, node_count, setting.faults_until);
+        let faults = faults::draw_burst_plan(fault_rng, &tolerated_kinds, node_count, setting.faults_until);
         Scenario { format: FORMAT_VERSION, seed, nodes: node_count, faults }
     }
 

@@ -97,7 +97,7 @@ const SOCKET_QUEUE_MAX: usize = 4096;
 pub struct Network {
     seed: Seed,
     /// Names of the hosts. Faults refer to them by number, from 1.
-    hosts: Arc<[String]>,
+    host_names: Arc<[String]>,
     datagram_network: DatagramNetwork,
     /// The faults, which begin and end as time advances.
     fault_plan: Arc<FaultPlan>,
@@ -121,8 +121,8 @@ impl Network {
     #[must_use]
     pub fn new<Name: Into<String>>(seed: u64, hosts: impl IntoIterator<Item = Name>) -> Network {
         let seed = Seed::new(seed);
-        let hosts = hosts.into_iter().map(Into::into).collect::<Arc<[String]>>();
-        let host_count = to_u64(hosts.len());
+        let host_names = hosts.into_iter().map(Into::into).collect::<Arc<[String]>>();
+        let host_count = to_u64(host_names.len());
         assert!(host_count <= NODES_MAX_LARGE, "{host_count} hosts exceed the limit of {NODES_MAX_LARGE}");
         let fault_seed = seed.child("weather", 0);
         let network_faults = Arc::new(Mutex::new(NetworkFaults::new(fault_seed, host_count, LATENCY_MICROS)));
@@ -134,7 +134,7 @@ impl Network {
         let seed_tls_once = Arc::new(Once::new());
         Network {
             seed,
-            hosts,
+            host_names,
             datagram_network,
             fault_plan,
             effects,
@@ -216,13 +216,14 @@ impl Network {
     ///
     /// If it is called outside of a simulation.
     pub async fn endpoint(&self, host: &str, port: u16) -> io::Result<Endpoint> {
-        let Some(host_index) = self.hosts.iter().position(|name| name == host) else {
-            let reason = format!("{host} is not among the hosts of the network: {}", self.hosts.join(", "));
+        let Some(host_index) = self.host_names.iter().position(|name| name == host) else {
+            let reason =
+                format!("{host} is not among the hosts of the network: {}", self.host_names.join(", "));
             return Err(io::Error::new(io::ErrorKind::NotFound, reason));
         };
         let host_number = to_u64(host_index) + 1;
-        let socket = self.socket(host, port)?;
-        let (server_tls, client_tls) = tls::self_signed_configs(self.seed, &self.hosts)?;
+        let socket = self.bind_socket(host, port)?;
+        let (server_tls, client_tls) = tls::self_signed_configs(self.seed, &self.host_names)?;
         let server_config = self.server_config(server_tls)?;
         let client_config = self.client_config(client_tls)?;
         let endpoint_config = tls::endpoint_config(self.seed, host_number, self.next_config_number());
@@ -266,9 +267,9 @@ impl Network {
     /// Opens a socket on the current turmoil host, whose name is `host`.
     ///
     /// Faults treat a host that was not passed to [`Network::new`] as [`Host::CLIENTS`].
-    pub(crate) fn socket(&self, host: &str, port: u16) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+    pub(crate) fn bind_socket(&self, host: &str, port: u16) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         // The addresses are registered here, because turmoil resolves names only inside a running simulation.
-        for (host_number, name) in (1..).zip(self.hosts.iter()) {
+        for (host_number, name) in (1..).zip(self.host_names.iter()) {
             self.datagram_network.register_host(turmoil::lookup(name.as_str()), Host(host_number));
         }
         self.seed_tls_once.call_once(|| entropy::seed_rng(self.seed));
@@ -278,7 +279,7 @@ impl Network {
     }
 
     fn host_count(&self) -> u64 {
-        to_u64(self.hosts.len())
+        to_u64(self.host_names.len())
     }
 
     fn next_config_number(&self) -> u64 {

@@ -5,7 +5,7 @@
 
 use super::node_view::{NodeView, Role};
 use super::picture::{Lane, MessageKey, Picture};
-use super::words::{EVENT_TEXT_BYTES_MAX, Kind, truncate};
+use super::words::{EVENT_TEXT_BYTES_MAX, EventKind, truncate};
 use crate::kit::runtime::MICROSECOND;
 
 /// Identifies a message of a run.
@@ -27,7 +27,7 @@ impl MessageId {
 
 impl Picture {
     /// Adds an event that neither begins nor ends an arrow.
-    pub fn add_event(&mut self, at_ns: u64, lane: Lane, kind: Kind, text: String) {
+    pub fn add_event(&mut self, at_ns: u64, lane: Lane, kind: EventKind, text: String) {
         self.push_truncated(at_ns, lane, kind, text);
     }
 
@@ -35,13 +35,13 @@ impl Picture {
     ///
     /// Unless the message [arrives](Picture::add_arrival), it is drawn as lost, or as in flight at the end of the run.
     pub fn add_send(&mut self, at_ns: u64, message: MessageId, text: String) {
-        let event_number = self.push_truncated(at_ns, message.from, Kind::Sent, text);
+        let event_number = self.push_truncated(at_ns, message.from, EventKind::Sent, text);
         self.begin_arrow(event_number, message.key());
     }
 
     /// Adds the arrival of a message. A second arrival is drawn as a duplicate.
     pub fn add_arrival(&mut self, at_ns: u64, message: MessageId, text: String) {
-        let event_number = self.push_truncated(at_ns, message.to, Kind::Arrived, text);
+        let event_number = self.push_truncated(at_ns, message.to, EventKind::Arrived, text);
         self.end_arrow(event_number, message.key());
     }
 
@@ -53,12 +53,12 @@ impl Picture {
 
     /// Adds the end of a node's process.
     pub fn add_process_end(&mut self, at_ns: u64, node: u64) {
-        self.add_event(at_ns, Lane::Node(node), Kind::End, "the process ends".to_owned());
+        self.add_event(at_ns, Lane::Node(node), EventKind::End, "the process ends".to_owned());
         self.add_node_view(at_ns, node, NodeView::text_only(Role::Down, "does not run".to_owned()));
     }
 
     /// Adds an event whose text is truncated to [`EVENT_TEXT_BYTES_MAX`], and returns its number.
-    fn push_truncated(&mut self, at_ns: u64, lane: Lane, kind: Kind, text: String) -> usize {
+    fn push_truncated(&mut self, at_ns: u64, lane: Lane, kind: EventKind, text: String) -> usize {
         self.push_event(at_ns / MICROSECOND, lane, kind, truncate(text, EVENT_TEXT_BYTES_MAX))
     }
 }
@@ -84,7 +84,7 @@ mod tests {
             ends,
             [
                 (0, ArrowEnd::Arrived(4)),
-                (1, ArrowEnd::Open),
+                (1, ArrowEnd::NotArrived),
                 (2, ArrowEnd::Arrived(3)),
                 (2, ArrowEnd::Duplicated(5))
             ]

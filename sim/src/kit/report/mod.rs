@@ -26,4 +26,4 @@ mod words;
 pub use self::node_view::{NodeView, Role};
 pub use self::page::{Caption, Verdict, html};
 pub use self::picture::{Lane, Picture, SharedPicture};
-pub use self::words::{Kind, truncated_debug};
+pub use self::words::{EventKind, truncated_debug};

@@ -13,14 +13,14 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::node_view::NodeView;
 use super::words;
-use super::words::Kind;
+use super::words::EventKind;
 use crate::kit::faults::Fault;
 use crate::kit::record::Record;
 use crate::kit::runtime::MICROSECOND;
 
 /// The sender in the [`MessageKey`] of a reply to a client, because the client's result does not name the node that has replied.
 /// The choice of the lane is arbitrary.
-const ANY_NODE: Lane = Lane::World;
+const UNKNOWN_REPLIER: Lane = Lane::World;
 
 const MICROS_PER_SECOND: u64 = 1_000_000;
 
@@ -65,7 +65,7 @@ impl fmt::Display for Lane {
 pub(super) struct Event {
     pub(super) at_micros: u64,
     pub(super) lane: Lane,
-    pub(super) kind: Kind,
+    pub(super) kind: EventKind,
     pub(super) text: String,
 }
 
@@ -77,7 +77,7 @@ pub(super) enum ArrowEnd {
     /// A duplicate of the message arrived with the event of this number.
     Duplicated(usize),
     /// The message has not arrived so far.
-    Open,
+    NotArrived,
 }
 
 /// The arrow of a message.
@@ -94,10 +94,10 @@ pub(super) struct FaultBand {
     /// ID of the fault in the plan.
     pub(super) id: u64,
     /// Name of the kind of fault.
-    pub(super) kind: String,
-    pub(super) begins_micros: u64,
+    pub(super) fault_kind: String,
+    pub(super) start_micros: u64,
     /// `None` while the fault is active.
-    pub(super) ends_micros: Option<u64>,
+    pub(super) end_micros: Option<u64>,
     /// The lanes of the nodes that the fault names.
     pub(super) lanes: Vec<Lane>,
     pub(super) text: String,
@@ -117,12 +117,12 @@ pub(super) struct MessageKey {
     to: Lane,
     /// Between nodes of a cluster, the hash of the bytes. For a client's request and its reply, the ID of the request.
     /// For [other protocols](super::in_words), an ID that the caller has assigned.
-    number: u64,
+    message_id: u64,
 }
 
 impl MessageKey {
     pub(super) fn new(from: Lane, to: Lane, message_id: u64) -> MessageKey {
-        MessageKey { from, to, number: message_id }
+        MessageKey { from, to, message_id }
     }
 }
 
@@ -200,18 +200,18 @@ impl Picture {
                     None => format!("process {process} starts"),
                     Some(reason) => format!("process {process} does not start: {reason}"),
                 };
-                self.push_event(at_micros, Lane::Node(*node), Kind::Start, text);
+                self.push_event(at_micros, Lane::Node(*node), EventKind::Start, text);
             }
             Record::Input { node, input, .. } => self.add_input(at_micros, *node, input),
             Record::Timeout { node, .. } => {
                 let text = "a deadline has come".to_owned();
-                self.push_event(at_micros, Lane::Node(*node), Kind::Timeout, text);
+                self.push_event(at_micros, Lane::Node(*node), EventKind::Timeout, text);
             }
             Record::Output { node, output } => self.add_output(at_micros, *node, output),
             Record::Fault { id, fault, begins: is_start } => self.add_fault(at_micros, *id, fault, *is_start),
             Record::Outcome { client, operation, outcome } => {
                 let text = format!("command {operation}: {outcome}");
-                self.push_event(at_micros, Lane::Client(*client), Kind::Outcome, text);
+                self.push_event(at_micros, Lane::Client(*client), EventKind::Outcome, text);
             }
         }
     }
@@ -226,13 +226,18 @@ impl Picture {
 
     /// Adds the end of a node's process.
     pub fn add_node_stop(&mut self, at_ns: u64, node: u64) {
-        self.push_event(at_ns / MICROSECOND, Lane::Node(node), Kind::End, "the process ends".to_owned());
+        self.push_event(at_ns / MICROSECOND, Lane::Node(node), EventKind::End, "the process ends".to_owned());
         self.add_node_view(at_ns, node, NodeView::down());
     }
 
     /// Adds the start of a node's process.
     pub fn add_node_start(&mut self, at_ns: u64, node: u64) {
-        self.push_event(at_ns / MICROSECOND, Lane::Node(node), Kind::Start, "a process starts".to_owned());
+        self.push_event(
+            at_ns / MICROSECOND,
+            Lane::Node(node),
+            EventKind::Start,
+            "a process starts".to_owned(),
+        );
     }
 
     /// Adds a request that a client sends to a node. `request_id` identifies it among the requests of the client.
@@ -245,7 +250,7 @@ impl Picture {
         request: &impl Debug,
     ) {
         let text = format!("to node {node}: {}", words::truncated_debug(request));
-        let event_number = self.push_event(at_ns / MICROSECOND, Lane::Client(client), Kind::Sent, text);
+        let event_number = self.push_event(at_ns / MICROSECOND, Lane::Client(client), EventKind::Sent, text);
         self.begin_arrow(event_number, MessageKey::new(Lane::Client(client), Lane::Node(node), request_id));
     }
 
@@ -259,7 +264,10 @@ impl Picture {
         let event_count = self.event_count();
         if event_count > 0 {
             let last_event_number = event_count - 1;
-            self.begin_arrow(last_event_number, MessageKey::new(ANY_NODE, Lane::Client(client), request_id));
+            self.begin_arrow(
+                last_event_number,
+                MessageKey::new(UNKNOWN_REPLIER, Lane::Client(client), request_id),
+            );
         }
     }
 
@@ -268,10 +276,10 @@ impl Picture {
         let event_number = self.push_event(
             at_ns / MICROSECOND,
             Lane::Client(client),
-            Kind::Arrived,
+            EventKind::Arrived,
             words::truncated_debug(result),
         );
-        self.end_arrow(event_number, MessageKey::new(ANY_NODE, Lane::Client(client), request_id));
+        self.end_arrow(event_number, MessageKey::new(UNKNOWN_REPLIER, Lane::Client(client), request_id));
     }
 
     fn add_input(&mut self, at_micros: u64, node: u64, input: &Input) {
@@ -297,7 +305,7 @@ impl Picture {
 
     fn add_fault(&mut self, at_micros: u64, id: u64, fault: &Fault, is_start: bool) {
         let verb = if is_start { "begins" } else { "ends" };
-        self.push_event(at_micros, Lane::World, Kind::Fault, format!("{fault} {verb}"));
+        self.push_event(at_micros, Lane::World, EventKind::Fault, format!("{fault} {verb}"));
         if is_start {
             // A fault of a process, clock or disk has one target. Other faults may name any number of nodes.
             let nodes = match fault.target() {
@@ -309,19 +317,19 @@ impl Picture {
             let text = fault.to_string();
             self.fault_bands.push(FaultBand {
                 id,
-                kind,
-                begins_micros: at_micros,
-                ends_micros: None,
+                fault_kind: kind,
+                start_micros: at_micros,
+                end_micros: None,
                 lanes,
                 text,
             });
         } else if let Some(band) = self.fault_bands.iter_mut().rfind(|band| band.id == id) {
-            band.ends_micros = Some(at_micros);
+            band.end_micros = Some(at_micros);
         }
     }
 
     /// Adds an event, and returns its number.
-    pub(super) fn push_event(&mut self, at_micros: u64, lane: Lane, kind: Kind, text: String) -> usize {
+    pub(super) fn push_event(&mut self, at_micros: u64, lane: Lane, kind: EventKind, text: String) -> usize {
         // Time must not go back, although a destructor that runs outside of the simulation reports the time 0.
         let at_micros = at_micros.max(self.last_event_micros());
         if self.events.len() == self.events_max {
@@ -335,7 +343,7 @@ impl Picture {
     /// Begins an arrow at the event that sends a message. It stays open until the message arrives.
     pub(super) fn begin_arrow(&mut self, send_event_number: usize, key: MessageKey) {
         self.open_arrows.entry(key).or_default().push_back(self.arrows.len());
-        self.arrows.push(Arrow { send_event_number, receiver: key.to, end: ArrowEnd::Open });
+        self.arrows.push(Arrow { send_event_number, receiver: key.to, end: ArrowEnd::NotArrived });
     }
 
     /// Ends the oldest open arrow of this message. If none is open, the arrival is a duplicate and gets its own arrow.
@@ -426,7 +434,7 @@ mod tests {
             [
                 (0, ArrowEnd::Arrived(3)),
                 (1, ArrowEnd::Arrived(4)),
-                (2, ArrowEnd::Open),
+                (2, ArrowEnd::NotArrived),
                 (1, ArrowEnd::Duplicated(5))
             ]
         );
@@ -449,7 +457,7 @@ mod tests {
             ends,
             [
                 (0, Lane::Node(2), ArrowEnd::Arrived(1)),
-                (3, Lane::Node(1), ArrowEnd::Open),
+                (3, Lane::Node(1), ArrowEnd::NotArrived),
                 (3, Lane::Client(7), ArrowEnd::Arrived(4)),
             ]
         );

@@ -10,7 +10,7 @@ pub(super) const EVENT_TEXT_BYTES_MAX: usize = 400;
 
 /// Kind of an event. The HTML timeline has a symbol for each.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Kind {
+pub enum EventKind {
     /// A process starts.
     Start,
     /// A process ends.
@@ -31,27 +31,27 @@ pub enum Kind {
     Fault,
 }
 
-impl Kind {
+impl EventKind {
     /// Names of the kinds in the timeline, in the order of [`Kind::index`].
     pub(super) const NAMES: [&'static str; 9] =
         ["start", "end", "input", "timeout", "output", "sent", "arrived", "outcome", "fault"];
 
     pub(super) fn name(self) -> &'static str {
-        Kind::NAMES[self.index()]
+        EventKind::NAMES[self.index()]
     }
 
     /// Returns the index of the kind in [`Kind::NAMES`].
     pub(super) fn index(self) -> usize {
         match self {
-            Kind::Start => 0,
-            Kind::End => 1,
-            Kind::Input => 2,
-            Kind::Timeout => 3,
-            Kind::Output => 4,
-            Kind::Sent => 5,
-            Kind::Arrived => 6,
-            Kind::Outcome => 7,
-            Kind::Fault => 8,
+            EventKind::Start => 0,
+            EventKind::End => 1,
+            EventKind::Input => 2,
+            EventKind::Timeout => 3,
+            EventKind::Output => 4,
+            EventKind::Sent => 5,
+            EventKind::Arrived => 6,
+            EventKind::Outcome => 7,
+            EventKind::Fault => 8,
         }
     }
 }
@@ -72,35 +72,35 @@ pub(super) fn truncate(mut text: String, bytes_max: usize) -> String {
 
 /// Returns the kind and the text of the event for an input of a node.
 #[expect(clippy::wildcard_enum_match_arm, reason = "all others are written down as they are")]
-pub(super) fn describe_input(input: &Input) -> (Kind, String) {
+pub(super) fn describe_input(input: &Input) -> (EventKind, String) {
     match input {
         Input::Message { from, message } => {
-            (Kind::Arrived, format!("from node {from}: {}", truncated_debug(message)))
+            (EventKind::Arrived, format!("from node {from}: {}", truncated_debug(message)))
         }
         Input::Gossip(swim::Input::Datagram { from, bytes, .. }) => {
-            (Kind::Arrived, format!("from node {from}: {}", describe_datagram(bytes)))
+            (EventKind::Arrived, format!("from node {from}: {}", describe_datagram(bytes)))
         }
-        Input::Gossip(input) => (Kind::Input, format!("gossip: {}", truncated_debug(input))),
+        Input::Gossip(input) => (EventKind::Input, format!("gossip: {}", truncated_debug(input))),
         Input::Request { id, from, request } => {
-            (Kind::Arrived, format!("request {id} of {from:?}: {}", truncated_debug(request)))
+            (EventKind::Arrived, format!("request {id} of {from:?}: {}", truncated_debug(request)))
         }
-        other => (Kind::Input, truncated_debug(other)),
+        other => (EventKind::Input, truncated_debug(other)),
     }
 }
 
 /// Returns the kind and the text of the event for an output of a node.
 #[expect(clippy::wildcard_enum_match_arm, reason = "all others are written down as they are")]
-pub(super) fn describe_output(output: &Output) -> (Kind, String) {
+pub(super) fn describe_output(output: &Output) -> (EventKind, String) {
     match output {
-        Output::Send { to, message } => (Kind::Sent, format!("to {to:?}: {}", truncated_debug(message))),
+        Output::Send { to, message } => (EventKind::Sent, format!("to {to:?}: {}", truncated_debug(message))),
         Output::Gossip(swim::Output::Datagram { to, bytes }) => {
-            (Kind::Sent, format!("to {}: {}", truncated_debug(to), describe_datagram(bytes)))
+            (EventKind::Sent, format!("to {}: {}", truncated_debug(to), describe_datagram(bytes)))
         }
-        Output::Gossip(output) => (Kind::Output, format!("gossip: {}", truncated_debug(output))),
+        Output::Gossip(output) => (EventKind::Output, format!("gossip: {}", truncated_debug(output))),
         Output::Reply { id, reply } => {
-            (Kind::Sent, format!("reply to request {id}: {}", truncated_debug(reply)))
+            (EventKind::Sent, format!("reply to request {id}: {}", truncated_debug(reply)))
         }
-        other => (Kind::Output, truncated_debug(other)),
+        other => (EventKind::Output, truncated_debug(other)),
     }
 }
 

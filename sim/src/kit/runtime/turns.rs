@@ -80,7 +80,7 @@ impl Turns {
         let next_thread = state.switch_thread();
         if next_thread != THREAD_NUMBER.get() {
             drop(state);
-            self.wait_for_turn();
+            self.notify_and_wait_for_turn();
         }
     }
 
@@ -93,7 +93,7 @@ impl Turns {
             );
             let next_thread = lock(&self.shared.state).switch_thread();
             if next_thread != THREAD_NUMBER.get() {
-                self.wait_for_turn();
+                self.notify_and_wait_for_turn();
             }
         }
     }
@@ -119,7 +119,7 @@ impl Turns {
         let turns = self.clone();
         let thread_main = move || {
             THREAD_NUMBER.set(thread_number);
-            turns.wait_for_turn();
+            turns.notify_and_wait_for_turn();
             let result = catch_panic(work);
             let mut state = lock(&turns.shared.state);
             if let Err(message) = result
@@ -141,7 +141,7 @@ impl Turns {
     }
 
     /// Wakes the thread that has the turn, and blocks until the calling thread gets it.
-    fn wait_for_turn(&self) {
+    fn notify_and_wait_for_turn(&self) {
         self.shared.turn_changed.notify_all();
         let mut state = lock(&self.shared.state);
         while state.running_thread != THREAD_NUMBER.get() {

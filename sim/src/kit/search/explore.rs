@@ -46,12 +46,12 @@ impl FingerprintHasher {
     /// The fractional bits of the square root of 2. It keeps the product from being zero if `hash ^ word` is zero.
     const OFFSET: u64 = 0x6a09_e667_f3bc_c908;
     /// The fractional bits of the golden ratio.
-    const FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
+    const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
     /// Rotation of the previous hash before it is combined with the product.
     const ROTATION_BITS: u32 = 29;
 
     fn mix(&mut self, word: u64) {
-        let product = u128::from(self.hash ^ word ^ Self::OFFSET) * u128::from(Self::FACTOR);
+        let product = u128::from(self.hash ^ word ^ Self::OFFSET) * u128::from(Self::MULTIPLIER);
         let low = product & u128::from(u64::MAX);
         let high = product >> 64;
         let folded_product = u64::try_from(low ^ high).expect("the halves have 64 bits");

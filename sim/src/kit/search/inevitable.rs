@@ -101,24 +101,24 @@ impl FromArgMatches for Question {
 
 /// The result of all replays whose random choices diverge from the original run at one point in time.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Sample {
+pub struct Share {
     /// Time from which the random choices differ from those of the original run.
     pub at: Duration,
     /// Number of runs that violate the invariant.
-    pub failed: u64,
+    pub failed_runs: u64,
 }
 
 /// Result of the search.
 #[derive(Clone, Debug)]
 pub struct Answer {
     /// All samples, in the order of time.
-    pub shares: Vec<Sample>,
+    pub shares: Vec<Share>,
     /// The samples before and after the steepest rise of the share of failing runs. `None` if no rise is significant.
     ///
     /// They were adjacent when the rise was found. A later division may have added samples between them.
-    pub step: Option<(Sample, Sample)>,
+    pub step: Option<(Share, Share)>,
     /// Number of runs in each sample.
-    pub runs_per_sample: u64,
+    pub draws: u64,
 }
 
 /// Finds the interval in which the violation at `violated_at` became inevitable.
@@ -142,7 +142,7 @@ pub fn locate_cause(
         let inner_times: Vec<Duration> =
             (1..SUBDIVISION_COUNT).map(|index| before.at + width * index / SUBDIVISION_COUNT).collect();
         let inner_samples = take_samples(&inner_times, question, violates);
-        let subdivided_samples: Vec<Sample> = [&[before], &inner_samples[..], &[after]].concat();
+        let subdivided_samples: Vec<Share> = [&[before], &inner_samples[..], &[after]].concat();
         samples.extend(inner_samples);
         match find_steepest_rise(&subdivided_samples, question.draws) {
             Some(narrower_rise) => steepest_rise = Some(narrower_rise),
@@ -152,7 +152,7 @@ pub fn locate_cause(
     }
     samples.sort_by_key(|sample| sample.at);
     samples.dedup_by_key(|sample| sample.at);
-    Answer { shares: samples, step: steepest_rise, runs_per_sample: question.draws }
+    Answer { shares: samples, step: steepest_rise, draws: question.draws }
 }
 
 impl Answer {
@@ -161,12 +161,12 @@ impl Answer {
     /// `picture` has the events of the original run.
     #[must_use]
     pub fn to_text(&self, picture: &Picture) -> String {
-        let run_count = self.runs_per_sample;
+        let run_count = self.draws;
         let mut text = format!(
             "share of {run_count} runs that violate the same invariant if the random choices change from this time on:\n"
         );
         for sample in &self.shares {
-            let bar = "█".repeat(to_usize(sample.failed * PLOT_WIDTH / run_count.max(1)));
+            let bar = "█".repeat(to_usize(sample.failed_runs * PLOT_WIDTH / run_count.max(1)));
             let seconds = sample.at.as_secs_f64();
             let percent = self.failure_percent(*sample);
             let _ = writeln!(text, "{seconds:>12.6} s {percent:>4} %  {bar}");
@@ -181,7 +181,7 @@ impl Answer {
         text
     }
 
-    fn describe_rise(&self, before: Sample, after: Sample, picture: &Picture, text: &mut String) {
+    fn describe_rise(&self, before: Share, after: Share, picture: &Picture, text: &mut String) {
         let _ = writeln!(
             text,
             "the failure rate rises most between {:.6} s and {:.6} s, from {} % to {} %; events in this interval:",
@@ -202,29 +202,30 @@ impl Answer {
         }
     }
 
-    fn failure_percent(&self, sample: Sample) -> u64 {
-        sample.failed * 100 / self.runs_per_sample.max(1)
+    fn failure_percent(&self, sample: Share) -> u64 {
+        sample.failed_runs * 100 / self.draws.max(1)
     }
 }
 
 /// Returns the adjacent samples with the largest rise, if it is significant. Of equal rises, the earliest counts.
-fn find_steepest_rise(samples: &[Sample], runs_per_sample: u64) -> Option<(Sample, Sample)> {
+fn find_steepest_rise(samples: &[Share], runs_per_sample: u64) -> Option<(Share, Share)> {
     // Of equal elements, `max_by_key` returns the last, so the pairs are reversed.
     let pairs_latest_first = samples.array_windows().rev();
-    let &[before, after] = pairs_latest_first.max_by_key(|[before, after]| rise(*before, *after))?;
+    let &[before, after] =
+        pairs_latest_first.max_by_key(|[before, after]| added_failures(*before, *after))?;
     is_significant_rise(before, after, runs_per_sample).then_some((before, after))
 }
 
 /// Returns how many more runs fail in `after` than in `before`, or 0 if fewer fail.
-fn rise(before: Sample, after: Sample) -> u64 {
-    after.failed.saturating_sub(before.failed)
+fn added_failures(before: Share, after: Share) -> u64 {
+    after.failed_runs.saturating_sub(before.failed_runs)
 }
 
 /// Checks with a two-proportion z-test that a rise is larger than chance.
-fn is_significant_rise(before: Sample, after: Sample, runs_per_sample: u64) -> bool {
-    let rise = u128::from(rise(before, after));
+fn is_significant_rise(before: Share, after: Share, runs_per_sample: u64) -> bool {
+    let rise = u128::from(added_failures(before, after));
     let total_runs = 2 * u128::from(runs_per_sample);
-    let failed_runs = u128::from(before.failed + after.failed);
+    let failed_runs = u128::from(before.failed_runs + after.failed_runs);
     let passed_runs = total_runs.saturating_sub(failed_runs);
     // With the pooled share p = failed_runs / total_runs, z² = rise² / (total_runs * p * (1 - p)).
     // This is z² > threshold², multiplied out so that it needs only integers.
@@ -236,7 +237,7 @@ fn take_samples(
     times: &[Duration],
     question: &Question,
     violates: &(impl Fn(Duration, u64) -> bool + Sync),
-) -> Vec<Sample> {
+) -> Vec<Share> {
     let failure_counts: Vec<AtomicU64> = times.iter().map(|_| AtomicU64::new(0)).collect();
     let run_count = to_u64(times.len()) * question.draws;
     // `for_each_seed` only spreads the run numbers over threads here.
@@ -251,7 +252,7 @@ fn take_samples(
     });
     let mut samples = Vec::new();
     for (at, count) in times.iter().zip(failure_counts) {
-        samples.push(Sample { at: *at, failed: count.into_inner() });
+        samples.push(Share { at: *at, failed_runs: count.into_inner() });
     }
     samples
 }
@@ -260,8 +261,8 @@ fn take_samples(
 mod tests {
     use super::*;
 
-    fn sample(at: u64, failed: u64) -> Sample {
-        Sample { at: Duration::from_secs(at), failed }
+    fn sample(at: u64, failed: u64) -> Share {
+        Share { at: Duration::from_secs(at), failed_runs: failed }
     }
 
     #[test]

@@ -55,7 +55,7 @@ pub fn shrink_sequentially<S: Shrink, V>(
 ) -> Shrunk<S, V> {
     let run_all = |scenarios: &[S]| scenarios.iter().map(find_failure).collect();
     let always_continue = |_: &Shrunk<S, V>| true;
-    Shrinker { runs_max, jobs: 1, find_failures: &run_all, on_progress: &always_continue }
+    Shrinker { runs_max, parallelism: 1, run_scenarios: &run_all, on_progress: &always_continue }
         .shrink(scenario, violation)
 }
 
@@ -66,9 +66,9 @@ type RunResult<V> = Option<(V, Duration)>;
 pub(crate) struct Shrinker<'a, S, V> {
     pub(crate) runs_max: u64,
     /// Number of scenarios that are tried at once. The first one that fails counts, so the result does not depend on this number.
-    pub(crate) jobs: usize,
+    pub(crate) parallelism: usize,
     /// Runs scenarios, and returns one result for each.
-    pub(crate) find_failures: &'a dyn Fn(&[S]) -> Vec<RunResult<V>>,
+    pub(crate) run_scenarios: &'a dyn Fn(&[S]) -> Vec<RunResult<V>>,
     /// Receives the smallest scenario so far, and returns whether to continue.
     pub(crate) on_progress: &'a dyn Fn(&Shrunk<S, V>) -> bool,
 }
@@ -84,9 +84,9 @@ impl<S: Shrink, V> Shrinker<'_, S, V> {
         self.remove_faults_after_violation(&mut best);
         self.remove_fault_groups(&mut best);
         let with_reduction = |scenario: &S, index: usize| S::REDUCTIONS[index](scenario);
-        self.apply_while_failing(&mut best, S::REDUCTIONS.len(), &with_reduction);
+        self.apply_changes_while_failing(&mut best, S::REDUCTIONS.len(), &with_reduction);
         let fault_count = best.scenario.faults().len();
-        self.apply_while_failing(&mut best, fault_count, &with_halved_fault);
+        self.apply_changes_while_failing(&mut best, fault_count, &with_halved_fault);
         // The other changes may have made more faults unnecessary.
         self.remove_fault_groups(&mut best);
         best
@@ -113,8 +113,8 @@ impl<S: Shrink, V> Shrinker<'_, S, V> {
             }
         }
         // The iterator is lazy, so no chunk runs after the first failure.
-        let chunk_size = self.jobs.max(1);
-        let results = scenarios.chunks(chunk_size).flat_map(self.find_failures);
+        let chunk_size = self.parallelism.max(1);
+        let results = scenarios.chunks(chunk_size).flat_map(self.run_scenarios);
         for (scenario_index, (scenario, result)) in scenarios.iter().zip(results).enumerate() {
             best.runs += 1;
             let Some((violation, _violated_at)) = result else { continue };
@@ -134,7 +134,7 @@ impl<S: Shrink, V> Shrinker<'_, S, V> {
     fn remove_faults_after_violation(&mut self, best: &mut Shrunk<S, V>) {
         best.runs += 1;
         // Run the scenario again to learn the time of its violation.
-        let mut results = (self.find_failures)(core::slice::from_ref(&best.scenario));
+        let mut results = (self.run_scenarios)(core::slice::from_ref(&best.scenario));
         let Some((_, violated_at)) = results.remove(0) else { return };
         let violated_at_ms = saturating_u64(violated_at.as_millis());
         let mut smaller = best.scenario.clone();
@@ -170,7 +170,7 @@ impl<S: Shrink, V> Shrinker<'_, S, V> {
     /// Applies each of `change_count` changes in turn, for as long as the invariant is still violated.
     ///
     /// `change(scenario, index)` returns the scenario after the change with this index, or `None` if it does not apply.
-    fn apply_while_failing(
+    fn apply_changes_while_failing(
         &mut self,
         best: &mut Shrunk<S, V>,
         change_count: usize,

@@ -10,7 +10,7 @@ use super::command::BorrowedCommand;
 use super::range::Range;
 use super::system::{self, SYSTEM_PREFIX};
 use super::transaction::{Operation, Query, Transaction};
-use crate::application::access::{Access, Authorizer, Denial, Permissions, Resource, quoted};
+use crate::application::access::{Access, Authorizer, Denial, Permissions, Resource, quote_name};
 use crate::base::codec;
 
 pub(super) fn authorizer() -> Authorizer {
@@ -88,7 +88,7 @@ fn check_range(permissions: &Permissions<'_>, access: Access, range: &Range) -> 
     }
     // The range is denied. If even its first key is, report that simpler reason.
     check_key(permissions, access, range.start())?;
-    let target = format!("the whole range from key {}", quoted(range.start()));
+    let target = format!("the whole range from key {}", quote_name(range.start()));
     Err(permissions.missing_permission(access, target))
 }
 
@@ -108,7 +108,7 @@ fn check_system_range(permissions: &Permissions<'_>, access: Access, range: &Ran
     }
 
     // The keys in the wait queue of a lock, an election or another recipe need a `Resource::Lock` grant for its name.
-    if let Some((lock_name, queue_prefix_length)) = system::queue_of(range.start())
+    if let Some((lock_name, queue_prefix_length)) = system::parse_queue_key(range.start())
         && range.is_within_prefix(&range.start()[..queue_prefix_length])
     {
         return permissions.require_name(access, Resource::Lock, lock_name);
@@ -116,7 +116,7 @@ fn check_system_range(permissions: &Permissions<'_>, access: Access, range: &Ran
 
     // The keys of a consumer group need a grant for that group.
     for grant in permissions.matching_grants(access, Resource::Group) {
-        if system::GROUP_KINDS.iter().any(|kind| is_within(&system::granted_groups_prefix(kind, grant))) {
+        if system::GROUP_KEY_KINDS.iter().any(|kind| is_within(&system::granted_groups_prefix(kind, grant))) {
             return Ok(());
         }
     }
@@ -125,7 +125,9 @@ fn check_system_range(permissions: &Permissions<'_>, access: Access, range: &Ran
     // may read all descriptions, and write the description of its own session.
     let is_accessible_description = match access {
         Access::Read => is_within(system::DESCRIPTIONS_PREFIX),
-        Access::Write => permissions.session.is_some_and(|session| is_within(&system::description(session))),
+        Access::Write => {
+            permissions.session.is_some_and(|session| is_within(&system::description_key(session)))
+        }
     };
     let has_lock_grant = permissions.matching_grants(access, Resource::Lock).next().is_some();
     if is_accessible_description && has_lock_grant {
@@ -140,8 +142,8 @@ fn describe_system_range(range: &Range) -> String {
     match system::group_of(range.start()) {
         // The range starts before the name of any group.
         Some(group) if group.is_empty() => "all groups".to_owned(),
-        Some(group) => format!("group {}", quoted(group.as_bytes())),
-        None => format!("the system keys from {}", quoted(range.start())),
+        Some(group) => format!("group {}", quote_name(group.as_bytes())),
+        None => format!("the system keys from {}", quote_name(range.start())),
     }
 }
 

@@ -87,7 +87,8 @@ fn system_keys_need_the_grant_for_their_lock_or_group() {
     ] {
         assert!(!may_read(&grants, keys.clone()), "{keys:?}");
     }
-    let describe =
-        |session| Transaction::new().then(Operation::hold(system::description(LogIndex::new(session)), "me"));
+    let describe = |session| {
+        Transaction::new().then(Operation::hold(system::description_key(LogIndex::new(session)), "me"))
+    };
     assert_eq!([7, 8].map(|session| allows(&grants, &describe(session))), [true, false]);
 }

@@ -67,7 +67,7 @@ enum Part {
 pub(crate) struct Archive {
     reader: Arc<Reader>,
     /// The revision of the node's snapshot, if its log does not lead to the rows. `None` once the anchor is read.
-    anchor_snapshot: Option<Revision>,
+    unread_anchor_snapshot: Option<Revision>,
     /// Position in the journal: the number of calls before the next record to be read.
     cursor_call_count: u64,
     next_stage: Stage,
@@ -100,7 +100,7 @@ impl Archive {
     }
 
     fn read_part(&mut self, target_bytes: usize) -> DatabaseResult<Option<Part>> {
-        if let Some(snapshot) = self.anchor_snapshot.take() {
+        if let Some(snapshot) = self.unread_anchor_snapshot.take() {
             return Ok(Some(Part::Anchor { snapshot, version: self.reader.version, time: self.reader.time }));
         }
         let part = match self.next_stage.clone() {
@@ -152,7 +152,7 @@ impl Archive {
         };
         Ok(Archive {
             reader: engine.open_reader(DatabaseReader::Backup)?,
-            anchor_snapshot: None,
+            unread_anchor_snapshot: None,
             cursor_call_count,
             next_stage,
         })
@@ -199,9 +199,9 @@ impl Archive {
 pub(crate) struct Restorer {
     handle: DatabaseHandle,
     /// Version of the rows, if the backup has an anchor.
-    anchored_version: Option<u16>,
+    anchor_version: Option<u16>,
     /// Cluster time of the rows, or [`UNKNOWN_TIME`] if the backup has no anchor.
-    anchored_time: Duration,
+    anchor_time: Duration,
 }
 
 impl Restorer {
@@ -217,18 +217,18 @@ impl Restorer {
         let result = self.handle.run_guarded(|engine| {
             match part.ok_or("the backup has an unknown format")? {
                 Part::Anchor { snapshot, version, time } => {
-                    engine.position.advance_to(snapshot);
-                    self.anchored_version = Some(version);
-                    self.anchored_time = time;
+                    engine.replay_position.advance_to(snapshot);
+                    self.anchor_version = Some(version);
+                    self.anchor_time = time;
                 }
                 Part::Head(head) => {
-                    let version = match self.anchored_version {
+                    let version = match self.anchor_version {
                         Some(version) => version,
                         None => version_at(head.index)?,
                     };
                     engine.discard_spool()?;
-                    engine.begin_copy(head, version, self.anchored_time, FROM_BACKUP)?;
-                    if self.anchored_version.is_some() {
+                    engine.begin_copy(head, version, self.anchor_time, FROM_BACKUP)?;
+                    if self.anchor_version.is_some() {
                         engine.write_anchor()?;
                     }
                 }
@@ -248,7 +248,7 @@ impl Restorer {
                 Part::File(chunk) => engine.restore_file(&chunk)?,
             }
             // The restored rows need not belong to the history of the next snapshot that this state machine gets.
-            engine.position.distrust();
+            engine.replay_position.mark_untrusted();
             Ok(())
         });
         // If a file cannot be installed, the cause may be the backup rather than the database's disk.
@@ -263,7 +263,7 @@ impl Engine {
         }
         let is_stored = self.receive_file(FROM_BACKUP, chunk)?;
         if !is_stored {
-            return Err(match self.incoming.missing_bytes {
+            return Err(match self.incoming_transfer.missing_bytes {
                 Some(missing_bytes) => format!(
                     "the backup needs {missing_bytes} more bytes, so add space or move the database away"
                 )
@@ -271,15 +271,15 @@ impl Engine {
                 None => "the pieces of the backup are not consecutive".into(),
             });
         }
-        if self.is_installing() {
+        if self.has_complete_spool() {
             // The spool has the whole file now. Only a successful installation makes the database trusted again.
-            self.position.distrust();
+            self.replay_position.mark_untrusted();
             if let Err(error) = self.install_spool() {
                 // No later start may install a file that the database has refused.
                 self.discard_spool()?;
                 return Err(error);
             }
-            if !self.position.is_trusted() {
+            if !self.replay_position.is_trusted() {
                 return Err("the restored file cannot be read back".into());
             }
         }
@@ -292,11 +292,11 @@ impl DatabaseHandle {
     /// `last_index`.
     pub(crate) fn archive_stopped_node(&self, last_index: LogIndex) -> Result<Archive, CallError> {
         self.run_guarded(|engine| match engine.find_gap(last_index)? {
-            None => Archive::open(engine, engine.position.revision().call_count),
+            None => Archive::open(engine, engine.replay_position.revision().call_count),
             // The log does not lead to the rows, so the backup gets an anchor instead of records.
             Some(_gap) => {
                 let mut archive = Archive::open(engine, engine.header.head.call_count)?;
-                archive.anchor_snapshot = Some(engine.position.revision());
+                archive.unread_anchor_snapshot = Some(engine.replay_position.revision());
                 Ok(archive)
             }
         })
@@ -326,7 +326,7 @@ impl DatabaseHandle {
     }
 
     pub(crate) fn restorer(&self) -> Restorer {
-        Restorer { handle: self.clone(), anchored_version: None, anchored_time: UNKNOWN_TIME }
+        Restorer { handle: self.clone(), anchor_version: None, anchor_time: UNKNOWN_TIME }
     }
 
     /// Redirects the next snapshot and all further calls to the [importer](super::import): the in-memory state machine whose
@@ -373,8 +373,8 @@ impl DatabaseHandle {
                 && let Some(mut importer) = engine.importer.take()
                 && let Some(database) = &mut engine.database
             {
-                let revision = engine.position.revision();
-                let version = engine.position.snapshot_version();
+                let revision = engine.replay_position.revision();
+                let version = engine.replay_position.snapshot_version();
                 if version > FIRST_VERSION {
                     // Upgrade the initial data to the version of the imported state.
                     let context = Context::from_index(revision.index);

@@ -8,7 +8,7 @@ pub(crate) trait Directory: Send {
     fn free_bytes(&self) -> Option<u64>;
 
     /// Returns the length of a file, or `None` if it does not exist.
-    fn length(&self, name: &str) -> io::Result<Option<u64>>;
+    fn file_length(&self, name: &str) -> io::Result<Option<u64>>;
 
     /// Creates an empty file, in place of any other with that name.
     fn create(&self, name: &str) -> io::Result<()>;

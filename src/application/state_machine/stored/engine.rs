@@ -65,7 +65,7 @@ pub(super) struct Engine {
     pub(super) head_time: Duration,
     /// The snapshots in the database's [`Anchor`], which are known to belong to the same history as its rows.
     anchored_snapshots: Vec<Revision>,
-    pub(super) position: ReplayPosition,
+    pub(super) replay_position: ReplayPosition,
     /// `None` if no call was made since the last commit.
     transaction: Option<OpenTransaction>,
     /// Bytes that were committed since the last sync.
@@ -76,7 +76,7 @@ pub(super) struct Engine {
     pub(super) began_with_recovery: bool,
     /// Whether the node has a snapshot with at least one call. Only such a snapshot tells its cluster from others.
     pub(super) has_nonempty_snapshot: bool,
-    pub(super) incoming: IncomingTransfer,
+    pub(super) incoming_transfer: IncomingTransfer,
     /// Whether this process has looked for a [spool](super::spool) that an earlier process has left.
     pub(super) has_loaded_spool: bool,
     pub(super) space: Space,
@@ -104,14 +104,14 @@ impl Engine {
             recorded_version: None,
             head_time: UNKNOWN_TIME,
             anchored_snapshots: Vec::new(),
-            position: ReplayPosition::new(),
+            replay_position: ReplayPosition::new(),
             transaction: None,
             // The last process may have left its commits in the page cache.
             unsynced_bytes: NOMINAL_UNSYNCED_BYTES,
             durable_snapshot_index: LogIndex::default(),
             began_with_recovery: false,
             has_nonempty_snapshot: false,
-            incoming: IncomingTransfer::default(),
+            incoming_transfer: IncomingTransfer::default(),
             has_loaded_spool: false,
             space: Space::new(),
             importer: None,
@@ -121,7 +121,7 @@ impl Engine {
             has_hit_trim_limit: false,
             failure: None,
         };
-        let load_result = catch_panic(|| engine.load())?;
+        let load_result = catch_panic(|| engine.load_progress())?;
         load_result.map_err(|error| match error.downcast::<DatabaseError>() {
             Ok(database_error) => *database_error,
             Err(error) => DatabaseError::from(CallError::new(error)),
@@ -129,13 +129,13 @@ impl Engine {
         // A new database has no gap: its head and the node's position are both before the first call.
         if engine.header.phase == Phase::Complete && engine.header.head == Revision::INITIAL {
             let gap = None;
-            engine.position.on_gap_checked(gap);
+            engine.replay_position.on_gap_checked(gap);
         }
         Ok(engine)
     }
 
     /// Reads the progress of a database that has just been opened. A new one gets its initial data.
-    pub(super) fn load(&mut self) -> DatabaseResult<()> {
+    pub(super) fn load_progress(&mut self) -> DatabaseResult<()> {
         let view = self.committed_view()?;
         let Some((_, encoded_header)) = view.journal(HEADER_RECORD)? else {
             let has_rows = has_rows(&view)?;
@@ -224,12 +224,12 @@ impl Engine {
 
     /// Moves to the revision of a snapshot, which the database may lack.
     pub(super) fn move_to_snapshot(&mut self, revision: Revision, version: u16) {
-        let is_trusted = self.position.is_trusted();
+        let is_trusted = self.replay_position.is_trusted();
         if is_trusted {
             // Pin the version of the rows, or `head_version` would fall back to the version of the new snapshot.
             self.recorded_version = Some(self.head_version());
         }
-        self.position.restore_snapshot(revision, version);
+        self.replay_position.restore_snapshot(revision, version);
         if revision.has_calls() {
             self.has_nonempty_snapshot = true;
         }
@@ -245,9 +245,10 @@ impl Engine {
     /// Records durably that the rows belong to the history of the node's snapshot.
     pub(super) fn write_anchor(&mut self) -> DatabaseResult<()> {
         self.commit(SyncMode::IfDue)?;
-        self.position.trust();
+        self.replay_position.mark_trusted();
         // The last snapshot may not be durable yet, so the anchor also names the position before it.
-        self.anchored_snapshots = vec![self.position.revision_before_snapshot(), self.position.revision()];
+        self.anchored_snapshots =
+            vec![self.replay_position.revision_before_snapshot(), self.replay_position.revision()];
         let anchor = Anchor {
             snapshots: self.anchored_snapshots.clone(),
             version: self.head_version(),
@@ -258,7 +259,7 @@ impl Engine {
 
     /// Returns whether the anchor names the node's snapshot.
     pub(super) fn is_anchored(&self) -> bool {
-        let revision = self.position.revision();
+        let revision = self.replay_position.revision();
         revision.has_calls() && self.anchored_snapshots.contains(&revision)
     }
 
@@ -266,7 +267,7 @@ impl Engine {
     pub(super) fn find_gap(&mut self, last_index: LogIndex) -> DatabaseResult<Option<StateGap>> {
         let view = self.commit_and_view()?;
         let header = &self.header;
-        let revision = self.position.revision();
+        let revision = self.replay_position.revision();
         let gap = match header.phase {
             Phase::Copying { .. } => StateGap::Incomplete,
             // Without a readable header, the rows may belong to any history.
@@ -286,12 +287,12 @@ impl Engine {
 
     /// Returns the version of the state machine at the head. If none is recorded, that of the node's snapshot is assumed.
     pub(super) fn head_version(&self) -> u16 {
-        self.recorded_version.unwrap_or(self.position.snapshot_version())
+        self.recorded_version.unwrap_or(self.replay_position.snapshot_version())
     }
 
     /// Returns whether the database is usable, and the node's position is its head, so that no call remains to be replayed.
     pub(super) fn is_at_head(&self) -> bool {
-        self.position.is_usable() && self.position.revision() == self.header.head
+        self.replay_position.is_database_usable() && self.replay_position.revision() == self.header.head
     }
 
     /// Returns the state machine that stands in for the database while the backup of a state in memory is loaded, and
@@ -311,34 +312,34 @@ impl Engine {
         if self.import_phase != ImportPhase::Off {
             return self.use_importer()?.execute(&call);
         }
-        if !self.position.is_usable() {
+        if !self.replay_position.is_database_usable() {
             return Err("the database does not have the state that the command follows".into());
         }
-        if self.position.is_skipping() {
+        if self.replay_position.skips_all_calls() {
             return Ok(Bytes::new());
         }
         if self.is_at_head() {
             let answer = self.execute_at_head(call)?;
-            self.position.advance_to(self.header.head);
+            self.replay_position.advance_to(self.header.head);
             return Ok(answer);
         }
         self.read_journaled_calls()?;
-        self.position.replay(&call)
+        self.replay_position.replay(&call)
     }
 
     /// Returns the call that follows the node's revision in the journal.
     pub(super) fn next_journaled_call(&mut self) -> DatabaseResult<Option<&Call>> {
         self.read_journaled_calls()?;
-        Ok(self.position.next_journaled_call())
+        Ok(self.replay_position.next_journaled_call())
     }
 
     /// Reads the calls that follow the node's revision from the journal, unless some from the last read remain.
     fn read_journaled_calls(&mut self) -> DatabaseResult<()> {
-        if self.position.next_journaled_call().is_none() {
+        if self.replay_position.next_journaled_call().is_none() {
             let view = self.commit_and_view()?;
-            let calls = journal::calls_after(&view, &self.header, self.position.revision())?;
+            let calls = journal::calls_after(&view, &self.header, self.replay_position.revision())?;
             // If the journal lacks the revision, no call follows it, and the replay reports the mismatch.
-            self.position.set_journaled_calls(calls.unwrap_or_default());
+            self.replay_position.set_journaled_calls(calls.unwrap_or_default());
         }
         Ok(())
     }
@@ -348,7 +349,7 @@ impl Engine {
         if self.import_phase != ImportPhase::Off {
             return Ok(self.use_importer()?.next_deadline());
         }
-        if !self.position.is_usable() {
+        if !self.replay_position.is_database_usable() {
             return Ok(None);
         }
         if self.is_at_head() {
@@ -443,19 +444,20 @@ impl Engine {
         Ok(())
     }
 
-    fn allowance(&self) -> Allowance {
+    fn reader_allowance(&self) -> Allowance {
         Allowance {
             retained_bytes_max: self
                 .settings
                 .journal_target_bytes
                 .max(to_u64(Knob::ReaderBytes.or(READER_ALLOWANCE_BYTES_MIN))),
-            lost_space_bytes_max: self.space.lost_space_allowance(),
+            space_decrease_bytes_max: self.space.space_decrease_bytes_max(),
         }
     }
 
     /// Revokes the readers that retain too much. Returns whether there were any.
     pub(super) fn revoke_readers_over_allowance(&mut self) -> bool {
-        let has_revoked_readers = self.readers.enforce_allowance(self.allowance(), self.space.usable_bytes());
+        let has_revoked_readers =
+            self.readers.enforce_allowance(self.reader_allowance(), self.space.usable_bytes());
         if has_revoked_readers {
             self.transfer_source.on_readers_revoked();
         }
@@ -505,10 +507,10 @@ impl Engine {
 
     /// Forgets the receivers that need the oldest record, if the journal has outgrown their allowance.
     fn evict_receivers_over_allowance(&mut self, oldest_record_number: u64) {
-        let allowance = self.allowance();
+        let allowance = self.reader_allowance();
         let retained_bytes = self.header.journal_bytes;
         let retains_too_much_for_disk =
-            self.space.is_low() && retained_bytes > allowance.lost_space_bytes_max;
+            self.space.is_low() && retained_bytes > allowance.space_decrease_bytes_max;
         // A receiver that is still copying has a view, so `revoke_readers_over_allowance` limits it instead.
         let is_over_allowance = |_: &NodeId, receiver: &mut Receiver| {
             let retains_too_much = retains_too_much_for_disk
@@ -560,7 +562,7 @@ impl Engine {
     /// Revokes all readers before the state is replaced. Returns `false` while a read in progress still holds a view.
     pub(super) fn close_views(&mut self) -> DatabaseResult<bool> {
         self.commit(SyncMode::IfDue)?;
-        self.position.on_replacing_state();
+        self.replay_position.on_replacing_state();
         self.views.clear_cache();
         self.transfer_source.receivers.clear();
         self.readers.revoke_all();

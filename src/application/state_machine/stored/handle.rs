@@ -38,7 +38,7 @@ const CHUNKS_PER_ROUND: usize = 16;
 
 /// The input of a round of maintenance.
 #[derive(Debug, Default)]
-pub(crate) struct Maintenance {
+pub(crate) struct MaintenanceInput {
     pub(crate) now: Instant,
     pub(crate) feature_level: u16,
     /// Index of the node's durable snapshot.
@@ -55,9 +55,9 @@ pub(crate) struct Maintenance {
 
 /// The result of a round of maintenance.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Round {
-    pub(crate) report: Report,
-    pub(crate) resources: Resources,
+pub(crate) struct MaintenanceResult {
+    pub(crate) report: StateReport,
+    pub(crate) resources: ResourceReport,
     /// The encoded [`Request`] for the next chunk of a transfer.
     pub(crate) request: Bytes,
 }
@@ -80,7 +80,7 @@ pub struct DatabaseUsage {
 
 /// What a round has found out about the disk and the readers.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) struct Resources {
+pub(crate) struct ResourceReport {
     pub(crate) usage: DatabaseUsage,
     /// Whether the disk counts as full.
     pub(crate) is_full: bool,
@@ -103,7 +103,7 @@ pub(crate) struct Resources {
 
 /// What a round has found out about the state.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) struct Report {
+pub(crate) struct StateReport {
     /// Why the node cannot use the database.
     pub(crate) gap: Option<StateGap>,
     /// Index of the last call in the database.
@@ -185,7 +185,7 @@ impl DatabaseHandle {
     pub(crate) fn sync(&self) -> Result<(), CallError> {
         self.run_guarded(|engine| {
             // The node is about to save a snapshot of its position.
-            if engine.position.revision().has_calls() {
+            if engine.replay_position.revision().has_calls() {
                 engine.has_nonempty_snapshot = true;
             }
             engine.commit(SyncMode::Force)
@@ -193,9 +193,9 @@ impl DatabaseHandle {
     }
 
     /// Commits the open transaction, stores a chunk, and checks the database and its disk.
-    pub(crate) fn maintain(&self, maintenance: Maintenance) -> Result<Round, CallError> {
+    pub(crate) fn maintain(&self, maintenance: MaintenanceInput) -> Result<MaintenanceResult, CallError> {
         self.run_guarded(|engine| {
-            let mut round = Round::default();
+            let mut round = MaintenanceResult::default();
             // A crash before the first write repeats a forced recovery, which needs the journal after the previous snapshot.
             if maintenance.is_first_write_durable || !engine.began_with_recovery {
                 engine.durable_snapshot_index = maintenance.durable_snapshot_index;
@@ -206,7 +206,7 @@ impl DatabaseHandle {
                 engine.continue_transfer(last_log_index, maintenance.chunk, &mut round)?;
             }
             engine.fill_report(&mut round);
-            round.request = engine.next_request(round.report.gap, maintenance.feature_level);
+            round.request = engine.encode_next_request(round.report.gap, maintenance.feature_level);
             Ok(round)
         })
     }
@@ -216,10 +216,10 @@ impl DatabaseHandle {
         // A corrupt request gets an empty answer, after which the receiver asks again.
         let Some(request) = Request::decode(request) else { return Ok(Bytes::new()) };
         let plan = self.commit_and_read(|engine| engine.plan_read(options, &request))?;
-        let fragment_bytes_max = plan.fragment_bytes_max(options.bytes);
+        let fragment_bytes_max = plan.fragment_bytes_max(options.target_bytes);
         // After a failed read, release the receiver's view: a later view may no longer have the unreadable row.
-        let whole_chunk = catch_failure(|| plan.read(&request, options.bytes))
-            .inspect_err(|_| self.lock().transfer_source.on_read_failed(options.to))?;
+        let whole_chunk = catch_failure(|| plan.read(&request, options.target_bytes))
+            .inspect_err(|_| self.lock().transfer_source.on_read_failed(options.receiver_id))?;
         let chunk_length = whole_chunk.bytes.len();
         // An offset beyond the end belongs to another chunk, so start this one from its beginning.
         let offset = if request.offset < chunk_length { request.offset } else { 0 };
@@ -231,7 +231,7 @@ impl DatabaseHandle {
         };
         // Cache a chunk of several fragments for the receiver's next requests.
         if chunk_length > fragment_bytes_max
-            && let Some(receiver) = self.lock().transfer_source.receivers.get_mut(&options.to)
+            && let Some(receiver) = self.lock().transfer_source.receivers.get_mut(&options.receiver_id)
         {
             receiver.fragmented_chunk =
                 Some(FragmentedChunk { receiver_state: request.receiver_state, whole_chunk });
@@ -266,8 +266,9 @@ impl Engine {
         }
         self.last_tick_at = now;
         self.transfer_source.tick();
-        self.incoming.backoff_ticks_left = self.incoming.backoff_ticks_left.saturating_sub(1);
-        if self.position.is_usable() && self.header.head.has_calls() {
+        self.incoming_transfer.backoff_ticks_left =
+            self.incoming_transfer.backoff_ticks_left.saturating_sub(1);
+        if self.replay_position.is_database_usable() && self.header.head.has_calls() {
             // A node works without the ballast, and the database notices a failing disk by itself.
             let _ = self.space.grow_ballast();
         }
@@ -278,11 +279,12 @@ impl Engine {
         self.space.release_ballast_if_needed();
         self.commit(SyncMode::forced_if(self.space.needs_sync()))?;
         // Some storage engines reuse the pages of a view only after a sync. On a full disk, no later write would cause one.
-        let is_out_of_space = self.space.is_full || self.incoming.missing_bytes.is_some();
+        let is_out_of_space = self.space.is_full || self.incoming_transfer.missing_bytes.is_some();
         let has_revoked_readers = self.revoke_readers_over_allowance();
         let must_sync = has_revoked_readers || (is_out_of_space && self.views.can_release_pages());
         // Do not trim a database that has not passed the check for a gap: it may belong to another cluster.
-        let journal_deletions = if self.position.is_usable() { self.trim_journal()? } else { Vec::new() };
+        let journal_deletions =
+            if self.replay_position.is_database_usable() { self.trim_journal()? } else { Vec::new() };
         if must_sync || !journal_deletions.is_empty() {
             self.commit_with_journal(journal_deletions, SyncMode::forced_if(must_sync))?;
         }
@@ -309,22 +311,22 @@ impl Engine {
         &mut self,
         last_log_index: LogIndex,
         received_fragment: Option<(NodeId, Bytes)>,
-        round: &mut Round,
+        round: &mut MaintenanceResult,
     ) -> DatabaseResult<()> {
-        let Round { report, resources, .. } = round;
+        let MaintenanceResult { report, resources, .. } = round;
         self.resume_spool()?;
         report.gap = self.find_gap(last_log_index)?;
         // The anchor is a record in the database. It names the snapshots that belong to the same history as the rows.
         if self.is_anchored() {
-            self.position.trust();
+            self.replay_position.mark_trusted();
         }
         if report.gap.is_some() {
-            if self.is_installing() || self.incoming.backoff_ticks_left > 0 {
+            if self.has_complete_spool() || self.incoming_transfer.backoff_ticks_left > 0 {
                 // This node causes the delay. Report an empty chunk as progress, so that it does not switch to another source.
                 let stored_bytes = 0;
                 report.stored = Some((stored_bytes, TICK_INTERVAL));
             } else if let Some((source, encoded_fragment)) = received_fragment {
-                let has_made_progress = self.receive(source, &encoded_fragment)?;
+                let has_made_progress = self.store_fragment(source, &encoded_fragment)?;
                 if has_made_progress {
                     let stored_bytes = len_u64(&encoded_fragment);
                     report.stored = Some((stored_bytes, self.rate_limit_delay(stored_bytes)));
@@ -336,17 +338,17 @@ impl Engine {
             }
             report.gap = self.find_gap(last_log_index)?;
         }
-        self.position.on_gap_checked(report.gap);
+        self.replay_position.on_gap_checked(report.gap);
         // Once the database is usable, the node acknowledges entries, so the state must be durable.
-        self.commit(SyncMode::forced_if(self.position.is_usable()))?;
-        if self.position.is_usable() {
-            self.position.trust();
+        self.commit(SyncMode::forced_if(self.replay_position.is_database_usable()))?;
+        if self.replay_position.is_database_usable() {
+            self.replay_position.mark_trusted();
             self.discard_spool()?;
-            self.incoming = IncomingTransfer::default();
+            self.incoming_transfer = IncomingTransfer::default();
             if self.is_at_head() {
                 // Below feature level 6, a copy does not name the version of its state machine. The snapshot's version is a
                 // lower bound.
-                let snapshot_version = self.position.snapshot_version();
+                let snapshot_version = self.replay_position.snapshot_version();
                 if self.recorded_version.is_none_or(|version| version < snapshot_version) {
                     self.recorded_version = Some(snapshot_version);
                 }
@@ -362,9 +364,9 @@ impl Engine {
         Duration::from_nanos(bytes.saturating_mul(NANOS_PER_SECOND) / self.settings.transfer_rate.max(1))
     }
 
-    fn fill_report(&mut self, round: &mut Round) {
-        let Round { report, resources, .. } = round;
-        if let Some(spool) = &self.incoming.spool {
+    fn fill_report(&mut self, round: &mut MaintenanceResult) {
+        let MaintenanceResult { report, resources, .. } = round;
+        if let Some(spool) = &self.incoming_transfer.spool {
             report.source = spool.source;
             resources.copied_bytes = spool.length();
         } else if let Phase::Copying { source, .. } = self.header.phase {
@@ -373,8 +375,9 @@ impl Engine {
         }
         report.head = self.header.head.index;
         report.size = self.header.rows_bytes;
-        report.wants_snapshot =
-            self.position.is_usable() && self.position.revision().has_calls() && !self.has_nonempty_snapshot;
+        report.wants_snapshot = self.replay_position.is_database_usable()
+            && self.replay_position.revision().has_calls()
+            && !self.has_nonempty_snapshot;
         // A slow receiver retains the whole journal.
         let journal_retention = self.transfer_source.receiver_blocking_trim.map(|node| Retention {
             bytes: self.header.journal_bytes,
@@ -397,6 +400,6 @@ impl Engine {
         resources.window = self.space.cost_limit();
         resources.reserve = self.space.reserve_bytes;
         resources.dropped = self.readers.unreported_revocation.take();
-        resources.missing_bytes = self.incoming.missing_bytes;
+        resources.missing_bytes = self.incoming_transfer.missing_bytes;
     }
 }

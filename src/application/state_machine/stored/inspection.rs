@@ -39,11 +39,11 @@ impl Stored {
         let engine = self.handle.lock();
         // A copy takes space twice: in the spool, and in the database.
         let copy_bytes = 2 * engine.header.rows_bytes;
-        let has_space = engine.space.directory.is_some() && engine.space.can_spare(copy_bytes);
+        let has_space = engine.space.directory.is_some() && engine.space.can_spare_bytes(copy_bytes);
         // After a failure, the header can describe commits that never reach the disk.
         let is_complete = engine.failure.is_none() && engine.header.phase == Phase::Complete;
         let has_state = is_complete && engine.header.head.has_calls();
-        has_space && has_state && engine.position.is_trusted()
+        has_space && has_state && engine.replay_position.is_trusted()
     }
 
     /// Returns whether the restored snapshot, and the log after it up to `last_index`, produce the rows.

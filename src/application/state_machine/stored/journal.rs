@@ -215,10 +215,10 @@ pub(super) struct Record {
 
 /// Encodes a value between a format byte and a checksum.
 pub(super) fn encode_checksummed(value: &impl Serialize) -> Vec<u8> {
-    encode_checksummed_as(FORMAT_VERSION, value)
+    encode_checksummed_in_format(FORMAT_VERSION, value)
 }
 
-pub(super) fn encode_checksummed_as(format: u8, value: &impl Serialize) -> Vec<u8> {
+pub(super) fn encode_checksummed_in_format(format: u8, value: &impl Serialize) -> Vec<u8> {
     let mut bytes = vec![format];
     codec::encode_into(value, &mut bytes);
     bytes.extend(xxh3_64(&bytes).to_le_bytes());
@@ -241,10 +241,10 @@ pub(super) fn verify_checksum(bytes: &[u8]) -> Option<Payload<'_>> {
 
 /// Reverses [`encode_checksummed`]. Returns `None` if the bytes are corrupt or of another format.
 pub(super) fn decode_checksummed<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    decode_checksummed_as(FORMAT_VERSION, bytes)
+    decode_checksummed_in_format(FORMAT_VERSION, bytes)
 }
 
-pub(super) fn decode_checksummed_as<T: DeserializeOwned>(format: u8, bytes: &[u8]) -> Option<T> {
+pub(super) fn decode_checksummed_in_format<T: DeserializeOwned>(format: u8, bytes: &[u8]) -> Option<T> {
     let payload = verify_checksum(bytes)?;
     if payload.format != format {
         return None;

@@ -44,7 +44,7 @@ impl StateMachine for Stored {
     }
 
     fn raised(&mut self, context: &Context) {
-        self.notify(context, CallKind::Raise);
+        self.execute_ignoring_result(context, CallKind::Raise);
     }
 
     fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
@@ -65,15 +65,15 @@ impl StateMachine for Stored {
     }
 
     fn deadline_reached(&mut self, context: &Context) {
-        self.notify(context, CallKind::Timer);
+        self.execute_ignoring_result(context, CallKind::Timer);
     }
 
     fn session_ended(&mut self, context: &Context, session: LogIndex) {
-        self.notify(context, CallKind::SessionEnd(session));
+        self.execute_ignoring_result(context, CallKind::SessionEnd(session));
     }
 
     fn recovered(&mut self, context: &Context) {
-        self.notify(context, CallKind::Recovery);
+        self.execute_ignoring_result(context, CallKind::Recovery);
     }
 
     fn grows(&self, command: &[u8]) -> bool {
@@ -105,7 +105,7 @@ impl StateMachine for Stored {
 
     fn snapshot(&self) -> Bytes {
         assert!(self.is_registered_with_node.load(Ordering::Relaxed), "{NOT_FORWARDED_MESSAGE}");
-        let encoded_revision = encode_checksummed(&self.handle.lock().position.revision());
+        let encoded_revision = encode_checksummed(&self.handle.lock().replay_position.revision());
         [SNAPSHOT_MAGIC.as_slice(), &encoded_revision].concat().into()
     }
 
@@ -163,7 +163,7 @@ impl Stored {
     }
 
     /// Executes a call for a method that cannot return an error. The engine stores any error, and the node finds it there later.
-    fn notify(&self, context: &Context, kind: CallKind) {
+    fn execute_ignoring_result(&self, context: &Context, kind: CallKind) {
         let _ = self.execute(context, kind);
     }
 

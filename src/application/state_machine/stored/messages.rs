@@ -23,7 +23,8 @@ use serde::{Deserialize, Serialize};
 
 use super::database::CopyMethod;
 use super::journal::{
-    Call, Revision, decode_checksummed, decode_checksummed_as, encode_checksummed, encode_checksummed_as,
+    Call, Revision, decode_checksummed, decode_checksummed_in_format, encode_checksummed,
+    encode_checksummed_in_format,
 };
 
 /// Format of a request that is followed by the receiver's [`CopyMethod`].
@@ -62,13 +63,13 @@ pub(super) struct Request {
 impl Request {
     pub(super) fn encode(&self) -> Bytes {
         match self.method {
-            Some(method) => encode_checksummed_as(FORMAT_WITH_METHOD, &(self, method)).into(),
+            Some(method) => encode_checksummed_in_format(FORMAT_WITH_METHOD, &(self, method)).into(),
             None => encode_checksummed(self).into(),
         }
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Request> {
-        match decode_checksummed_as::<(Request, CopyMethod)>(FORMAT_WITH_METHOD, bytes) {
+        match decode_checksummed_in_format::<(Request, CopyMethod)>(FORMAT_WITH_METHOD, bytes) {
             Some((request, method)) => Some(Request { method: Some(method), ..request }),
             // The request has format 1, or is corrupt.
             None => decode_checksummed(bytes),

@@ -75,7 +75,9 @@ pub(crate) use self::directory::Directory;
 use self::engine::Engine;
 pub use self::error::DatabaseError;
 pub use self::handle::DatabaseUsage;
-pub(crate) use self::handle::{DatabaseHandle, Maintenance, Report, Resources, Round, RowHasher};
+pub(crate) use self::handle::{
+    DatabaseHandle, MaintenanceInput, MaintenanceResult, ResourceReport, RowHasher, StateReport,
+};
 #[cfg(feature = "storage")]
 pub(crate) use self::import::STATE_IN_MEMORY_ERROR;
 pub use self::journal::StateGap;

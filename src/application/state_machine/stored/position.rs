@@ -26,7 +26,7 @@ pub(super) struct ReplayPosition {
     /// Version of the state machine in the last restored snapshot.
     snapshot_version: u16,
     /// Whether the database is known to contain `revision`.
-    is_usable: bool,
+    is_database_usable: bool,
     /// Whether the database is known to belong to the same history as the node's log.
     is_trusted: bool,
     mismatch_policy: MismatchPolicy,
@@ -51,7 +51,7 @@ impl ReplayPosition {
             revision: Revision::INITIAL,
             revision_before_snapshot: Revision::INITIAL,
             snapshot_version: FIRST_VERSION,
-            is_usable: false,
+            is_database_usable: false,
             is_trusted: false,
             mismatch_policy: MismatchPolicy::Fail,
             journaled_calls: VecDeque::new(),
@@ -70,8 +70,8 @@ impl ReplayPosition {
         self.snapshot_version
     }
 
-    pub(super) fn is_usable(&self) -> bool {
-        self.is_usable
+    pub(super) fn is_database_usable(&self) -> bool {
+        self.is_database_usable
     }
 
     pub(super) fn is_trusted(&self) -> bool {
@@ -79,7 +79,7 @@ impl ReplayPosition {
     }
 
     /// Returns whether a forced recovery skips all further calls.
-    pub(super) fn is_skipping(&self) -> bool {
+    pub(super) fn skips_all_calls(&self) -> bool {
         self.mismatch_policy == MismatchPolicy::SkipAll
     }
 
@@ -90,21 +90,21 @@ impl ReplayPosition {
 
     /// Records the result of comparing the database with this position.
     pub(super) fn on_gap_checked(&mut self, gap: Option<StateGap>) {
-        self.is_usable = gap.is_none();
+        self.is_database_usable = gap.is_none();
     }
 
     /// Records that the state in the database is about to be replaced.
     pub(super) fn on_replacing_state(&mut self) {
-        self.is_usable = false;
+        self.is_database_usable = false;
     }
 
     /// Records that the database belongs to the node's history.
-    pub(super) fn trust(&mut self) {
+    pub(super) fn mark_trusted(&mut self) {
         self.is_trusted = true;
     }
 
     /// Records that the database may belong to any history.
-    pub(super) fn distrust(&mut self) {
+    pub(super) fn mark_untrusted(&mut self) {
         self.is_trusted = false;
     }
 
@@ -113,7 +113,7 @@ impl ReplayPosition {
         self.revision_before_snapshot = self.revision;
         self.revision = revision;
         self.snapshot_version = version;
-        self.is_usable = false;
+        self.is_database_usable = false;
         self.journaled_calls.clear();
     }
 
@@ -123,7 +123,7 @@ impl ReplayPosition {
     }
 
     /// Jumps to the revision from which a forced recovery continues, and discards the calls that were read ahead.
-    pub(super) fn adopt(&mut self, revision: Revision) {
+    pub(super) fn jump_to(&mut self, revision: Revision) {
         self.revision = revision;
         self.journaled_calls.clear();
     }

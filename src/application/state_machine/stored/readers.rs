@@ -50,7 +50,7 @@ pub(super) struct Allowance {
     /// Bytes of journal records that may be written, not counting the reader's credit.
     pub(super) retained_bytes_max: u64,
     /// Bytes by which the usable disk space may shrink.
-    pub(super) lost_space_bytes_max: u64,
+    pub(super) space_decrease_bytes_max: u64,
 }
 
 /// The bytes that were written since a reader began, and that reader's purpose. The derived order compares `bytes` first.
@@ -163,7 +163,7 @@ struct Registration {
     /// Usable disk space when the reader began, if it was known.
     usable_bytes_at_start: Option<u64>,
     /// Time of the first round of maintenance after the reader began, from which a query's timeout counts. `None` until then.
-    first_round_at: Option<Instant>,
+    timeout_counts_from: Option<Instant>,
 }
 
 impl Registration {
@@ -204,7 +204,7 @@ impl Readers {
             view,
             written_bytes_at_start: self.written_bytes,
             usable_bytes_at_start: usable_bytes,
-            first_round_at: None,
+            timeout_counts_from: None,
         });
         reader
     }
@@ -224,7 +224,7 @@ impl Readers {
             let retained_bytes = self.written_bytes - registration.written_bytes_at_start;
             let retained_bytes_max = allowance.retained_bytes_max.saturating_add(reader.credit_bytes());
             let is_within_allowance = retained_bytes <= retained_bytes_max
-                && space_decrease_bytes <= allowance.lost_space_bytes_max;
+                && space_decrease_bytes <= allowance.space_decrease_bytes_max;
             if !is_within_allowance && !reader.is_revoked() {
                 reader.revoke();
                 self.record_revocation(registration.purpose);
@@ -245,7 +245,7 @@ impl Readers {
             if registration.purpose != DatabaseReader::Query {
                 continue;
             }
-            let counts_from = *registration.first_round_at.get_or_insert(now);
+            let counts_from = *registration.timeout_counts_from.get_or_insert(now);
             let age = now.saturating_since(counts_from);
             if age >= timeout
                 && let Some(reader) = registration.reader.upgrade()

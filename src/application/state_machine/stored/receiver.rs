@@ -7,7 +7,7 @@
 //! and a copied file is spooled after the database has been emptied. If the space would not suffice even then, the transfer
 //! pauses and the old state stays.
 //!
-//! The transfer must reach `position.revision()`, the revision of the node's Raft snapshot. The *anchor* records durably that
+//! The transfer must reach `replay_position.revision()`, the revision of the node's Raft snapshot. The *anchor* records durably that
 //! the rows belong to the history of that snapshot.
 //!
 //! The `receive_*` functions return whether the transfer has made progress. In all functions, a `source` of `None` is a
@@ -36,13 +36,13 @@ const NOTHING_FREED: u64 = 0;
 
 impl Engine {
     /// Returns the request for the next chunk. `gap` is the reason why the node cannot use its database.
-    pub(super) fn next_request(&self, gap: Option<StateGap>, feature_level: u16) -> Bytes {
-        let mut needed_call_count = self.position.revision().call_count;
-        let receiver_state = if self.incoming.backoff_ticks_left > 0 {
+    pub(super) fn encode_next_request(&self, gap: Option<StateGap>, feature_level: u16) -> Bytes {
+        let mut needed_call_count = self.replay_position.revision().call_count;
+        let receiver_state = if self.incoming_transfer.backoff_ticks_left > 0 {
             ReceiverState::OutOfSpace
-        } else if let Some(estimate) = &self.incoming.estimate {
+        } else if let Some(estimate) = &self.incoming_transfer.estimate {
             ReceiverState::Rows(estimate.revision, estimate.after_key.clone())
-        } else if let Some(spool) = &self.incoming.spool {
+        } else if let Some(spool) = &self.incoming_transfer.spool {
             if spool.is_complete() {
                 // Until the spool is installed, ask for no calls beyond it. The source can then release its view of the
                 // database, and keep the calls for later.
@@ -61,7 +61,7 @@ impl Engine {
             receiver_state,
             needed_call_count,
             lowest_version: self.settings.lowest_version,
-            offset: self.incoming.partial_chunk.len(),
+            offset: self.incoming_transfer.partial_chunk.len(),
             method,
         }
         .encode()
@@ -71,7 +71,7 @@ impl Engine {
     fn receiver_state_of_database(&self, gap: Option<StateGap>) -> ReceiverState {
         match &self.header.phase {
             Phase::Copying { after_key, .. } => ReceiverState::Rows(self.header.head, after_key.clone()),
-            Phase::Complete if self.incoming.prefers_full_copy => ReceiverState::Nothing,
+            Phase::Complete if self.incoming_transfer.prefers_full_copy => ReceiverState::Nothing,
             // An operator who deletes the database of a diverged node wants the leader's rows, not a replay of the commands.
             Phase::Complete if matches!(gap, Some(StateGap::Empty | StateGap::Foreign)) => {
                 ReceiverState::Nothing
@@ -82,31 +82,35 @@ impl Engine {
     }
 
     /// Stores a fragment of a chunk, and handles the chunk once it is complete. Returns whether the transfer has made progress.
-    pub(super) fn receive(&mut self, source: NodeId, message: &[u8]) -> DatabaseResult<bool> {
+    pub(super) fn store_fragment(&mut self, source: NodeId, message: &[u8]) -> DatabaseResult<bool> {
         let Some(Fragment { checksum, offset, bytes }) = decode_checksummed(message) else {
             return Ok(false);
         };
-        let begins_another_chunk = checksum != self.incoming.chunk_checksum;
+        let begins_another_chunk = checksum != self.incoming_transfer.chunk_checksum;
         if begins_another_chunk {
-            self.incoming.partial_chunk.clear();
-            self.incoming.chunk_checksum = checksum;
+            self.incoming_transfer.partial_chunk.clear();
+            self.incoming_transfer.chunk_checksum = checksum;
         }
-        if offset != self.incoming.partial_chunk.len() {
+        if offset != self.incoming_transfer.partial_chunk.len() {
             return Ok(false);
         }
-        self.incoming.partial_chunk.extend_from_slice(&bytes);
-        let is_chunk_complete = xxh3_64(&self.incoming.partial_chunk) == checksum;
+        self.incoming_transfer.partial_chunk.extend_from_slice(&bytes);
+        let is_chunk_complete = xxh3_64(&self.incoming_transfer.partial_chunk) == checksum;
         if !is_chunk_complete {
             return Ok(!bytes.is_empty());
         }
-        let chunk = core::mem::take(&mut self.incoming.partial_chunk);
+        let chunk = core::mem::take(&mut self.incoming_transfer.partial_chunk);
         let chunk_bytes = len_u64(&chunk);
         match decode_checksummed(&chunk) {
             Some(Chunk::Calls { start, calls }) => self.receive_calls(start, calls, chunk_bytes),
             // This variant has neither the version nor the cluster time. Assume the snapshot's version, and an unknown time.
-            Some(Chunk::Rows(rows)) => {
-                self.receive_rows(source, self.position.snapshot_version(), UNKNOWN_TIME, &rows, chunk_bytes)
-            }
+            Some(Chunk::Rows(rows)) => self.receive_rows(
+                source,
+                self.replay_position.snapshot_version(),
+                UNKNOWN_TIME,
+                &rows,
+                chunk_bytes,
+            ),
             Some(Chunk::VersionedRows { version, time, rows }) => {
                 self.receive_rows(source, version, time, &rows, chunk_bytes)
             }
@@ -125,23 +129,23 @@ impl Engine {
         }
         if !self.check_space_or_back_off(chunk_bytes, self.space.reusable_bytes) {
             // A copy may fit although these calls do not, because later calls may delete what they write.
-            self.incoming.prefers_full_copy = true;
+            self.incoming_transfer.prefers_full_copy = true;
             return Ok(false);
         }
         let missing_call_count =
-            usize::try_from(self.position.revision().call_count.saturating_sub(start.call_count))?;
+            usize::try_from(self.replay_position.revision().call_count.saturating_sub(start.call_count))?;
         for call in calls.into_iter().take(missing_call_count) {
             self.execute_at_head(call)?;
             // The measured free space includes these calls only after a sync.
             let is_synced = self.space.unsynced_cost_bytes == 0;
-            if is_synced && self.space.is_exhausted() {
+            if is_synced && self.space.must_pause_transfer() {
                 break;
             }
         }
         self.commit(SyncMode::IfDue)?;
         // The source has found `start` in its journal, so the rows belong to the cluster's history. Anchor them only if
         // their version is known, because an anchor must not record a guess.
-        if !self.position.is_trusted() && self.recorded_version.is_some() {
+        if !self.replay_position.is_trusted() && self.recorded_version.is_some() {
             self.write_anchor()?;
         }
         let has_made_progress = self.header.head != start;
@@ -164,11 +168,11 @@ impl Engine {
         let is_waiting_for_chunk = |estimate: &mut SizeEstimate| {
             estimate.revision == chunk.revision && estimate.after_key == chunk.after_key
         };
-        if let Some(estimate) = self.incoming.estimate.take_if(is_waiting_for_chunk) {
+        if let Some(estimate) = self.incoming_transfer.estimate.take_if(is_waiting_for_chunk) {
             let old_rows_scan = self.scan_old_rows(estimate.old_rows, chunk_bytes);
             return self.continue_estimate(estimate.new_rows_bytes + chunk_bytes, old_rows_scan, chunk);
         }
-        let Some(spool) = &mut self.incoming.spool else {
+        let Some(spool) = &mut self.incoming_transfer.spool else {
             // The first chunk needs no check, because storing it deletes the old rows.
             if !is_first_chunk {
                 let fits = self.check_space_or_back_off(chunk_bytes, self.space.reusable_bytes);
@@ -185,17 +189,17 @@ impl Engine {
         }
         // The spool has taken its space already, but the database will need as much again when it gets these rows.
         let spooled_bytes = spool.length() + chunk_bytes;
-        if !self.space.can_spare(spooled_bytes) {
+        if !self.space.can_spare_bytes(spooled_bytes) {
             self.discard_spool()?;
             let old_rows_scan = self.scan_old_rows(OldRowsScan::default(), chunk_bytes);
             return self.continue_estimate(spooled_bytes, old_rows_scan, chunk);
         }
         // An earlier shortage ends when this attempt gets as far as the failed one, or finishes.
-        if spooled_bytes >= self.incoming.failed_attempt_bytes || chunk.is_last {
-            self.incoming.missing_bytes = None;
+        if spooled_bytes >= self.incoming_transfer.failed_attempt_bytes || chunk.is_last {
+            self.incoming_transfer.missing_bytes = None;
         }
         spool.append_rows(self.space.directory()?, chunk)?;
-        spool.completed_for_snapshot = chunk.is_last.then_some(self.position.revision());
+        spool.completed_for_snapshot = chunk.is_last.then_some(self.replay_position.revision());
         spool.save_progress_if_due(self.space.directory()?)?;
         Ok(true)
     }
@@ -208,10 +212,10 @@ impl Engine {
         time: Duration,
         revision: Revision,
     ) -> DatabaseResult<()> {
-        self.incoming.estimate = None;
+        self.incoming_transfer.estimate = None;
         self.discard_spool()?;
         let has_state = self.header.phase == Phase::Complete && self.header.head.has_calls();
-        let replaces_in_place = self.incoming.in_place_revision == Some(revision);
+        let replaces_in_place = self.incoming_transfer.in_place_revision == Some(revision);
         if has_state
             && !replaces_in_place
             && let Some(directory) = self.space.directory.as_deref()
@@ -219,7 +223,7 @@ impl Engine {
             let mut spool =
                 Spool::create(directory, revision, version, Some(source), SpoolContent::Rows(None))?;
             spool.time = time;
-            self.incoming.spool = Some(spool);
+            self.incoming_transfer.spool = Some(spool);
         }
         Ok(())
     }
@@ -266,23 +270,25 @@ impl Engine {
         let needed_bytes = new_rows_bytes + growth_bytes;
         // Maintenance measures the reusable bytes only while space is short, but a large copy can need them on any disk.
         let lacks_space_without_reuse =
-            self.space.shortfall(needed_bytes, old_rows_bytes + self.header.journal_bytes).is_some();
+            self.space.transfer_shortfall(needed_bytes, old_rows_bytes + self.header.journal_bytes).is_some();
         let is_reusable_space_measured = self.space.reusable_bytes > 0;
         if lacks_space_without_reuse && !is_reusable_space_measured {
             self.measure_reusable_bytes()?;
         }
         // The check below clears `missing_bytes`, but a shortage lasts until this attempt gets as far as the failed one.
-        let is_behind_failed_attempt = new_rows_bytes < self.incoming.failed_attempt_bytes && !chunk.is_last;
-        let earlier_shortage = if is_behind_failed_attempt { self.incoming.missing_bytes } else { None };
+        let is_behind_failed_attempt =
+            new_rows_bytes < self.incoming_transfer.failed_attempt_bytes && !chunk.is_last;
+        let earlier_shortage =
+            if is_behind_failed_attempt { self.incoming_transfer.missing_bytes } else { None };
         let freed_bytes = old_rows_bytes + self.header.journal_bytes + self.space.reusable_bytes;
         let fits = self.check_space_or_back_off(needed_bytes, freed_bytes);
         if fits {
-            self.incoming.missing_bytes = earlier_shortage;
+            self.incoming_transfer.missing_bytes = earlier_shortage;
         } else {
-            self.incoming.failed_attempt_bytes = new_rows_bytes;
+            self.incoming_transfer.failed_attempt_bytes = new_rows_bytes;
         }
-        self.incoming.in_place_revision = (fits && chunk.is_last).then_some(chunk.revision);
-        self.incoming.estimate = (fits && !chunk.is_last).then(|| SizeEstimate {
+        self.incoming_transfer.in_place_revision = (fits && chunk.is_last).then_some(chunk.revision);
+        self.incoming_transfer.estimate = (fits && !chunk.is_last).then(|| SizeEstimate {
             revision: chunk.revision,
             after_key: chunk.last_key(),
             new_rows_bytes,
@@ -303,7 +309,7 @@ impl Engine {
             matches!(&self.header.phase, Phase::Copying { after_key, .. } if *after_key == chunk.after_key);
         let is_first_chunk = chunk.after_key.is_none();
         if is_first_chunk {
-            self.incoming.prefers_full_copy = false;
+            self.incoming_transfer.prefers_full_copy = false;
             self.begin_copy(chunk.revision, version, time, source)?;
             self.write_anchor()?;
         } else if self.header.head != chunk.revision || !is_next_chunk {
@@ -328,7 +334,7 @@ impl Engine {
         let is_first_chunk = chunk.offset == 0;
         if is_first_chunk {
             self.discard_spool()?;
-            if self.space.shortfall(chunk.file.length, NOTHING_FREED).is_some() {
+            if self.space.transfer_shortfall(chunk.file.length, NOTHING_FREED).is_some() {
                 // A restore never deletes the old file to make space: the database may yet refuse the backup, and no node
                 // could then supply the old state.
                 let is_restore = source.is_none();
@@ -350,19 +356,19 @@ impl Engine {
                 source,
                 content.clone(),
             )?;
-            self.incoming.spool = Some(spool);
+            self.incoming_transfer.spool = Some(spool);
         }
         if !self.check_space_or_back_off(len_u64(&chunk.bytes), NOTHING_FREED) {
             self.discard_spool()?;
             return Ok(false);
         }
-        let Some(spool) = &mut self.incoming.spool else { return Ok(false) };
+        let Some(spool) = &mut self.incoming_transfer.spool else { return Ok(false) };
         if spool.content != content || spool.length() != chunk.offset {
             return Ok(false);
         }
         spool.append_chunk(self.space.directory()?, &chunk.bytes)?;
         let is_complete = spool.length() >= chunk.file.length;
-        spool.completed_for_snapshot = is_complete.then_some(self.position.revision());
+        spool.completed_for_snapshot = is_complete.then_some(self.replay_position.revision());
         spool.save_progress_if_due(self.space.directory()?)?;
         Ok(true)
     }
@@ -371,19 +377,19 @@ impl Engine {
     /// exponential backoff.
     fn check_space_or_back_off(&mut self, additional_bytes: u64, freed_bytes: u64) -> bool {
         self.space.measure();
-        self.incoming.missing_bytes = self.space.shortfall(additional_bytes, freed_bytes);
-        if self.incoming.missing_bytes.is_some() {
-            self.incoming.prefers_full_copy = false;
-            self.incoming.last_backoff_ticks =
-                (2 * self.incoming.last_backoff_ticks).clamp(BACKOFF_TICKS_MIN, BACKOFF_TICKS_MAX);
-            self.incoming.backoff_ticks_left = self.incoming.last_backoff_ticks;
+        self.incoming_transfer.missing_bytes = self.space.transfer_shortfall(additional_bytes, freed_bytes);
+        if self.incoming_transfer.missing_bytes.is_some() {
+            self.incoming_transfer.prefers_full_copy = false;
+            self.incoming_transfer.last_backoff_ticks =
+                (2 * self.incoming_transfer.last_backoff_ticks).clamp(BACKOFF_TICKS_MIN, BACKOFF_TICKS_MAX);
+            self.incoming_transfer.backoff_ticks_left = self.incoming_transfer.last_backoff_ticks;
         }
-        self.incoming.missing_bytes.is_none()
+        self.incoming_transfer.missing_bytes.is_none()
     }
 
     /// Returns whether a complete spool waits to replace the database.
-    pub(super) fn is_installing(&self) -> bool {
-        self.incoming.spool.as_ref().is_some_and(Spool::is_complete)
+    pub(super) fn has_complete_spool(&self) -> bool {
+        self.incoming_transfer.spool.as_ref().is_some_and(Spool::is_complete)
     }
 
     /// Verifies and installs all of a complete spool, unless a read in progress keeps the database's file open.
@@ -398,7 +404,7 @@ impl Engine {
 
     /// Verifies or installs the next chunk of a complete spool. Returns `false` if there is none, or if a view is still open.
     pub(super) fn install_next_chunk(&mut self) -> DatabaseResult<bool> {
-        let Some(spool) = &mut self.incoming.spool else { return Ok(false) };
+        let Some(spool) = &mut self.incoming_transfer.spool else { return Ok(false) };
         if !spool.is_complete() {
             return Ok(false);
         }
@@ -420,7 +426,7 @@ impl Engine {
                 // The spool is discarded below after its last chunk, or if it is damaged or the space runs out. Any remaining
                 // rows then come from the source.
                 if let Some(chunk) = spool.read_next_rows(directory)?
-                    && !self.space.is_exhausted()
+                    && !self.space.must_pause_transfer()
                 {
                     let is_stored = self.store_rows(source, version, time, &chunk)?;
                     if is_stored && !chunk.is_last {
@@ -450,8 +456,8 @@ impl Engine {
         let database = self.database.as_mut().ok_or("it is closed")?;
         let rename = |new_name: &str| directory.rename(COPY_FILE, new_name);
         database.install_file(&ReceivedFile::new(COPY_FILE, &rename))?;
-        self.incoming.prefers_full_copy = false;
-        self.load()?;
+        self.incoming_transfer.prefers_full_copy = false;
+        self.load_progress()?;
         if self.header.head != expected_head || self.header.phase != Phase::Complete {
             return Err(
                 "`install_file` has not opened the received file; is it in `Stored::directory`?".into()
@@ -469,7 +475,9 @@ impl Engine {
         self.has_loaded_spool = true;
         let Some(spool) = Spool::load(directory)? else { return self.discard_spool() };
         let is_for_this_history = match spool.completed_for_snapshot {
-            Some(snapshot_revision) => snapshot_revision == self.position.revision() || self.is_anchored(),
+            Some(snapshot_revision) => {
+                snapshot_revision == self.replay_position.revision() || self.is_anchored()
+            }
             // An incomplete spool replaces nothing until a source has finished it.
             None => true,
         };
@@ -477,10 +485,10 @@ impl Engine {
         let can_install =
             self.settings.copy_method == CopyMethod::File || matches!(spool.content, SpoolContent::Rows(_));
         if can_install && is_for_this_history && spool.has_all_saved_bytes(directory)? {
-            self.incoming.spool = Some(spool);
+            self.incoming_transfer.spool = Some(spool);
             return Ok(());
         }
-        let is_installed = spool.completed_for_snapshot == Some(self.position.revision())
+        let is_installed = spool.completed_for_snapshot == Some(self.replay_position.revision())
             && spool.revision == self.header.head;
         if is_installed {
             // The earlier process ended right after it had installed the file.
@@ -491,7 +499,7 @@ impl Engine {
     }
 
     pub(super) fn discard_spool(&mut self) -> DatabaseResult<()> {
-        self.incoming.spool = None;
+        self.incoming_transfer.spool = None;
         if let Some(directory) = self.space.directory.as_deref() {
             Spool::remove(directory)?;
         }

@@ -25,11 +25,11 @@ const FILE_READ_ALIGNMENT_BYTES: usize = 64 * 1024;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ServeOptions {
     /// The receiver, which has sent the request.
-    pub(crate) to: NodeId,
+    pub(crate) receiver_id: NodeId,
     /// Target size of a chunk, in bytes.
-    pub(crate) bytes: usize,
+    pub(crate) target_bytes: usize,
     /// Whether this node's state is known to be the latest, so that it replaces even that of a receiver with more calls.
-    pub(crate) is_latest: bool,
+    pub(crate) has_latest_state: bool,
     /// The ID of the copy, if this request begins one.
     pub(crate) copy_id: u64,
 }
@@ -60,8 +60,9 @@ impl Engine {
     /// nothing is forgotten. There must be no open transaction.
     pub(super) fn plan_read(&mut self, options: ServeOptions, request: &Request) -> DatabaseResult<ReadPlan> {
         // The entry is inserted again below, if the receiver gets a chunk.
-        let previous_receiver = self.transfer_source.receivers.remove(&options.to).unwrap_or_default();
-        if !self.position.is_usable() || request.receiver_state == ReceiverState::OutOfSpace {
+        let previous_receiver =
+            self.transfer_source.receivers.remove(&options.receiver_id).unwrap_or_default();
+        if !self.replay_position.is_database_usable() || request.receiver_state == ReceiverState::OutOfSpace {
             return Ok(ReadPlan::Nothing);
         }
         let mut receiver = Receiver { idle_ticks: 0, is_behind: true, ..previous_receiver };
@@ -77,7 +78,7 @@ impl Engine {
             None => self.plan_next_chunk(&mut receiver, options, request)?,
         };
         if !matches!(plan, ReadPlan::Nothing) {
-            self.transfer_source.receivers.insert(options.to, receiver);
+            self.transfer_source.receivers.insert(options.receiver_id, receiver);
         }
         Ok(plan)
     }
@@ -106,7 +107,7 @@ impl Engine {
                 return Ok(ReadPlan::Calls { view, header: self.header.clone(), start: receiver_head });
             }
             let is_receiver_ahead = receiver_head.call_count > head.call_count;
-            if is_receiver_ahead && !options.is_latest {
+            if is_receiver_ahead && !options.has_latest_state {
                 return Ok(ReadPlan::Nothing);
             }
         }
@@ -126,7 +127,7 @@ impl Engine {
             }
             None => OutgoingCopy {
                 id: options.copy_id,
-                reader: self.open_reader(DatabaseReader::Transfer(options.to))?,
+                reader: self.open_reader(DatabaseReader::Transfer(options.receiver_id))?,
             },
         };
         receiver.journal_needed_after = copy.reader.revision.call_count;

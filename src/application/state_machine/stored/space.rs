@@ -179,9 +179,9 @@ impl Space {
     }
 
     /// Returns whether a transfer to this node lacks the space to store anything more.
-    pub(super) fn is_exhausted(&self) -> bool {
+    pub(super) fn must_pause_transfer(&self) -> bool {
         let additional_bytes = 0;
-        self.shortfall(additional_bytes, self.reusable_bytes).is_some()
+        self.transfer_shortfall(additional_bytes, self.reusable_bytes).is_some()
     }
 
     /// Returns whether less than two reserves are left, once the database has taken `additional_bytes` bytes.
@@ -197,7 +197,7 @@ impl Space {
     /// the same amount again for the checkpoint that the reader has delayed.
     ///
     /// Returns `u64::MAX`, which is no limit, if the space is unknown.
-    pub(super) fn lost_space_allowance(&self) -> u64 {
+    pub(super) fn space_decrease_bytes_max(&self) -> u64 {
         let Some(usable_bytes) = self.usable_bytes() else { return u64::MAX };
         let low_space_bytes = self.reserve_bytes.saturating_mul(LOW_SPACE_RESERVES);
         let bytes_above_low_space = usable_bytes.saturating_sub(low_space_bytes);
@@ -207,7 +207,7 @@ impl Space {
     }
 
     /// Returns whether two reserves stay free if the node's own files take `additional_bytes`.
-    pub(super) fn can_spare(&self, additional_bytes: u64) -> bool {
+    pub(super) fn can_spare_bytes(&self, additional_bytes: u64) -> bool {
         self.free_bytes.is_none_or(|free_bytes| {
             !self.is_below_reserves(free_bytes.saturating_sub(additional_bytes), LOW_SPACE_RESERVES)
         })
@@ -216,7 +216,7 @@ impl Space {
     /// Returns how many bytes a transfer lacks to store `additional_bytes`, if `freed_bytes` are released first.
     ///
     /// Returns `None` if they fit, or if the free space is unknown.
-    pub(super) fn shortfall(&self, additional_bytes: u64, freed_bytes: u64) -> Option<u64> {
+    pub(super) fn transfer_shortfall(&self, additional_bytes: u64, freed_bytes: u64) -> Option<u64> {
         let needed_bytes = additional_bytes.saturating_add(SAFETY_MARGIN.of(self.reserve_bytes));
         let available_bytes = self.free_bytes?.saturating_add(freed_bytes);
         (needed_bytes > available_bytes).then(|| needed_bytes - available_bytes)
@@ -225,7 +225,7 @@ impl Space {
     /// Updates and returns `is_full`.
     pub(super) fn update_is_full(&mut self) -> bool {
         let hysteresis_bytes = if self.is_full { FULL_HYSTERESIS.of(self.reserve_bytes) } else { 0 };
-        self.is_full = self.free_bytes.is_some() && self.headroom_bytes() <= hysteresis_bytes;
+        self.is_full = self.free_bytes.is_some() && self.bytes_above_reserve() <= hysteresis_bytes;
         if !self.is_full {
             self.space_budget.used = 0;
             self.uncharged_cost_bytes = 0;
@@ -258,7 +258,7 @@ impl Space {
             return None;
         }
         let is_nearly_exhausted = self.usable_bytes()? < SHORT_COMMANDS_THRESHOLD.of(self.reserve_bytes);
-        let mut length_max = self.space_budget.command_limit();
+        let mut length_max = self.space_budget.command_bytes_max();
         if is_nearly_exhausted {
             let short_length_max =
                 self.space_budget.left.saturating_mul(COMMAND_LIMIT_SCALE_BYTES) / self.reserve_bytes;
@@ -274,14 +274,14 @@ impl Space {
         if is_space_unknown {
             return None;
         }
-        let spare_bytes = self.headroom_bytes().saturating_sub(self.unsynced_cost_bytes);
+        let spare_bytes = self.bytes_above_reserve().saturating_sub(self.unsynced_cost_bytes);
         // The limit is never zero, even without a reserve.
         let cost_limit_min = COST_LIMIT_MIN.of(self.reserve_bytes).max(1);
         Some((spare_bytes / 2).max(cost_limit_min))
     }
 
     /// Returns the usable bytes beyond the reserve.
-    fn headroom_bytes(&self) -> u64 {
+    fn bytes_above_reserve(&self) -> u64 {
         self.usable_bytes().unwrap_or_default().saturating_sub(self.reserve_bytes)
     }
 
@@ -306,11 +306,11 @@ impl Space {
             .free_bytes
             .is_some_and(|free_bytes| free_bytes / BALLAST_THRESHOLD_RESERVES <= self.reserve_bytes);
         let ballast_bytes = BALLAST_SIZE.of(self.reserve_bytes);
-        if !disk_may_fill || !self.can_spare(ballast_bytes) {
+        if !disk_may_fill || !self.can_spare_bytes(ballast_bytes) {
             return Ok(());
         }
         let directory = self.directory()?;
-        let Some(written_bytes) = directory.length(BALLAST_FILE)? else {
+        let Some(written_bytes) = directory.file_length(BALLAST_FILE)? else {
             return directory.create(BALLAST_FILE);
         };
         if written_bytes >= ballast_bytes {

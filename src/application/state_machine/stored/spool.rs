@@ -114,7 +114,7 @@ impl Spool {
 
     /// Reads the progress that an earlier process has saved. Returns `None` if it is missing or corrupt.
     pub(super) fn load(directory: &dyn Directory) -> io::Result<Option<Spool>> {
-        let Some(file_length) = directory.length(PROGRESS_FILE)? else { return Ok(None) };
+        let Some(file_length) = directory.file_length(PROGRESS_FILE)? else { return Ok(None) };
         let whole_file = directory.read(PROGRESS_FILE, 0, to_usize(file_length))?;
         Ok(decode_checksummed(&whole_file))
     }
@@ -138,7 +138,7 @@ impl Spool {
 
     /// Returns whether [`COPY_FILE`] is at least as long as the saved progress says.
     pub(super) fn has_all_saved_bytes(&self, directory: &dyn Directory) -> io::Result<bool> {
-        Ok(directory.length(COPY_FILE)?.is_some_and(|file_length| file_length >= self.end.offset))
+        Ok(directory.file_length(COPY_FILE)?.is_some_and(|file_length| file_length >= self.end.offset))
     }
 
     /// Appends rows as one chunk, with a length prefix and a checksum.

@@ -79,20 +79,20 @@ impl DatabaseHandle {
             if engine.has_fallback_state() {
                 // `find_survivor_gap` hides the gap of a fallback state. With a gap, the replay must skip every call.
                 let replay_gap = engine.find_gap(resume_index)?;
-                engine.position.allow_skipping(replay_gap);
+                engine.replay_position.allow_skipping(replay_gap);
             }
-            engine.position.on_gap_checked(survivor_gap);
+            engine.replay_position.on_gap_checked(survivor_gap);
             Ok(survivor_gap)
         })
     }
 
     /// Returns the version of the state machine under which the rows were last changed.
-    pub(crate) fn version(&self) -> u16 {
+    pub(crate) fn head_version(&self) -> u16 {
         self.lock().head_version()
     }
 
     /// Returns the cluster time at which the rows were last changed, or zero if that is unknown.
-    pub(crate) fn time(&self) -> Duration {
+    pub(crate) fn head_time(&self) -> Duration {
         self.lock().head_time
     }
 
@@ -102,19 +102,19 @@ impl DatabaseHandle {
     /// log has reached the rows anyway.
     pub(crate) fn adopt_rows(&self, context: &Context) -> Result<Option<LogIndex>, CallError> {
         self.run_guarded(|engine| {
-            let mismatch_policy = engine.position.stop_skipping();
+            let mismatch_policy = engine.replay_position.stop_skipping();
             // Leave out the calls that an interrupted start has made for this recovery.
             let rows_revision = engine.revision_before_entry(context.index)?;
             let has_replay_reached_rows = match mismatch_policy {
                 // A mismatch would have failed the replay.
                 MismatchPolicy::Fail => true,
-                MismatchPolicy::SkipFromMismatch => engine.position.revision() == rows_revision,
+                MismatchPolicy::SkipFromMismatch => engine.replay_position.revision() == rows_revision,
                 MismatchPolicy::SkipAll => false,
             };
             if has_replay_reached_rows {
                 return Ok(None);
             }
-            engine.position.adopt(rows_revision);
+            engine.replay_position.jump_to(rows_revision);
             // A `Raise` call upgrades the rows. If an interrupted start has made that call already, it is replayed.
             let is_upgrade_journaled =
                 engine.next_journaled_call()?.is_some_and(|call| call.kind == CallKind::Raise);

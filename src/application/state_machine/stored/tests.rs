@@ -120,7 +120,7 @@ impl Directory for Disk {
         self.free.replace(self.free.get().and(Some(0)))
     }
 
-    fn length(&self, name: &str) -> io::Result<Option<u64>> {
+    fn file_length(&self, name: &str) -> io::Result<Option<u64>> {
         Ok(self.files.borrow().get(name).map(|file| len_u64(file)))
     }
 
@@ -134,7 +134,7 @@ impl Directory for Disk {
     }
 
     fn write(&self, name: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        assert_eq!(self.length(name)?, Some(offset), "files are only appended to");
+        assert_eq!(self.file_length(name)?, Some(offset), "files are only appended to");
         self.files.borrow_mut().get_mut(name).unwrap().extend(bytes);
         Ok(())
     }
@@ -170,18 +170,24 @@ fn transfer(source: &Stored, receiver: &mut Stored) {
     receiver.restore(&source.snapshot()).unwrap();
     let node = NodeId::new(1).unwrap();
     let maintain = |chunk: Option<Bytes>| {
-        let maintenance = Maintenance {
+        let maintenance = MaintenanceInput {
             gap_check_last_index: Some(LogIndex::new(100)),
             chunk: chunk.map(|chunk| (node, chunk)),
-            ..Maintenance::default()
+            ..MaintenanceInput::default()
         };
         receiver.handle.maintain(maintenance).unwrap()
     };
     for _ in 0..100 {
-        let Round { report: Report { gap: Some(_), .. }, request, .. } = maintain(None) else { return };
+        let MaintenanceResult { report: StateReport { gap: Some(_), .. }, request, .. } = maintain(None)
+        else {
+            return;
+        };
         let chunk = source
             .handle
-            .serve(ServeOptions { to: node, bytes: 100, is_latest: true, copy_id: 1 }, &request)
+            .serve(
+                ServeOptions { receiver_id: node, target_bytes: 100, has_latest_state: true, copy_id: 1 },
+                &request,
+            )
             .unwrap();
         assert!(chunk.len() < 250, "a message has {} bytes", chunk.len());
         let mut flipped = chunk.to_vec();
@@ -225,7 +231,7 @@ fn receiver_of_rows_ignores_a_piece_of_a_file() {
     let message = encode_checksummed(&Fragment { checksum: xxh3_64(&bytes), offset: 0, bytes });
     let receiver = after(1..=1, &[b"first"]);
     assert_eq!(
-        receiver.handle.run_guarded(|engine| engine.receive(NodeId::new(1).unwrap(), &message)),
+        receiver.handle.run_guarded(|engine| engine.store_fragment(NodeId::new(1).unwrap(), &message)),
         Ok(false)
     );
 }
@@ -259,7 +265,10 @@ fn long_journal_is_trimmed_in_several_rounds() {
     }
     let durable_snapshot_index = LogIndex::new(300);
     for excess in [None, Some(0)] {
-        stored.handle.maintain(Maintenance { durable_snapshot_index, ..Maintenance::default() }).unwrap();
+        stored
+            .handle
+            .maintain(MaintenanceInput { durable_snapshot_index, ..MaintenanceInput::default() })
+            .unwrap();
         assert_eq!(stored.excess_journal_bytes(), excess);
     }
 }
@@ -274,10 +283,10 @@ fn forced_recovery_keeps_the_journal_until_its_snapshot_is_durable() {
     for (has_written, gap) in [(false, None), (true, Some(StateGap::Ahead))] {
         stored
             .handle
-            .maintain(Maintenance {
+            .maintain(MaintenanceInput {
                 durable_snapshot_index,
                 is_first_write_durable: has_written,
-                ..Maintenance::default()
+                ..MaintenanceInput::default()
             })
             .unwrap();
         assert_eq!(stored.handle.find_survivor_gap(durable_snapshot_index), Ok(gap));
@@ -289,9 +298,9 @@ fn replay_of_another_command_fails_unless_an_anchor_vouches_for_the_rows() {
     for is_anchored in [false, true] {
         let (mut stored, snapshot) = with_records();
         if is_anchored {
-            stored.handle.lock().position.trust();
+            stored.handle.lock().replay_position.mark_trusted();
         } else {
-            stored.handle.lock().position.distrust();
+            stored.handle.lock().replay_position.mark_untrusted();
         }
         stored.restore(&snapshot).unwrap();
         assert_eq!(stored.handle.begin_recovery(LogIndex::new(7), LogIndex::new(100)), Ok(None));
@@ -325,11 +334,11 @@ fn source_that_is_unchecked_or_behind_offers_nothing() {
     let maintain = |chunk| {
         receiver
             .handle
-            .maintain(Maintenance { gap_check_last_index: checks, chunk, ..Maintenance::default() })
+            .maintain(MaintenanceInput { gap_check_last_index: checks, chunk, ..MaintenanceInput::default() })
             .unwrap()
     };
     for source in [unchecked, after(1..=1, &[b"first"])] {
-        let options = ServeOptions { to, bytes: 100, is_latest: true, copy_id: 1 };
+        let options = ServeOptions { receiver_id: to, target_bytes: 100, has_latest_state: true, copy_id: 1 };
         let chunk = source.handle.serve(options, &maintain(None).request).unwrap();
         assert_eq!(maintain(Some((to, chunk))).report.stored, None);
     }
@@ -348,7 +357,7 @@ fn forced_recovery_and_verification_agree_on_the_end_of_the_log() {
 #[test]
 fn anchor_does_not_vouch_for_rows_whose_last_record_is_corrupt() {
     let (mut stored, snapshot) = with_records();
-    stored.handle.lock().position.trust();
+    stored.handle.lock().replay_position.mark_trusted();
     stored.restore(&snapshot).unwrap();
     stored
         .handle
@@ -356,7 +365,7 @@ fn anchor_does_not_vouch_for_rows_whose_last_record_is_corrupt() {
             engine.commit_with_journal(vec![(4, Some(b"corrupt".to_vec()))], SyncMode::Force)
         })
         .unwrap();
-    stored.handle.run_guarded(Engine::load).unwrap();
+    stored.handle.run_guarded(Engine::load_progress).unwrap();
     assert_eq!(stored.handle.find_survivor_gap(LogIndex::new(5)), Ok(Some(StateGap::Foreign)));
 }
 
@@ -372,10 +381,14 @@ fn rows_are_anchored_only_if_their_version_is_known() {
         let maintain = |chunk| {
             receiver
                 .handle
-                .maintain(Maintenance { gap_check_last_index: checks, chunk, ..Maintenance::default() })
+                .maintain(MaintenanceInput {
+                    gap_check_last_index: checks,
+                    chunk,
+                    ..MaintenanceInput::default()
+                })
                 .unwrap()
         };
-        let options = ServeOptions { to, bytes: 100, is_latest: true, copy_id: 1 };
+        let options = ServeOptions { receiver_id: to, target_bytes: 100, has_latest_state: true, copy_id: 1 };
         maintain(Some((to, source.handle.serve(options, &maintain(None).request).unwrap())));
         assert_eq!(receiver.handle.lock().is_anchored(), version.is_some());
     }
@@ -396,7 +409,7 @@ fn behind() -> Stored {
 fn receive(engine: &mut Engine, chunk: &Chunk) -> bool {
     let bytes = Bytes::from(encode_checksummed(chunk));
     let message = encode_checksummed(&Fragment { checksum: xxh3_64(&bytes), offset: 0, bytes });
-    engine.receive(NodeId::new(1).unwrap(), &message).unwrap()
+    engine.store_fragment(NodeId::new(1).unwrap(), &message).unwrap()
 }
 
 fn one_row(after: Option<&'static str>, is_last: bool) -> RowsChunk {
@@ -449,7 +462,7 @@ fn copy_of_rows_keeps_its_cluster_time_across_a_restart() {
         assert!(receive(&mut engine, &chunk));
         while engine.install_next_chunk().unwrap() {}
         engine.head_time = Duration::ZERO;
-        engine.load().unwrap();
+        engine.load_progress().unwrap();
         assert_eq!(engine.head_time, time);
     }
 }
@@ -489,7 +502,7 @@ fn space_with_free(mib: u64) -> space::Space {
 #[test]
 fn readers_leave_the_last_quarter_of_the_reserve() {
     assert_eq!(
-        [200, 64, 20, 16].map(|mib| space_with_free(mib).lost_space_allowance() >> 20),
+        [200, 64, 20, 16].map(|mib| space_with_free(mib).space_decrease_bytes_max() >> 20),
         [72, 16, 4, 0]
     );
 }
@@ -505,10 +518,10 @@ fn shortage_of_space_ends_when_a_smaller_copy_is_complete() {
     for (is_last, missing_bytes) in [(false, Some(1)), (true, None)] {
         let stored = behind();
         let mut engine = stored.handle.lock();
-        engine.incoming.missing_bytes = Some(1);
-        engine.incoming.failed_attempt_bytes = 1000;
+        engine.incoming_transfer.missing_bytes = Some(1);
+        engine.incoming_transfer.failed_attempt_bytes = 1000;
         assert!(receive(&mut engine, &Chunk::Rows(one_row(None, is_last))));
-        assert_eq!(engine.incoming.missing_bytes, missing_bytes);
+        assert_eq!(engine.incoming_transfer.missing_bytes, missing_bytes);
     }
 }
 
@@ -520,8 +533,8 @@ fn file_that_fits_only_in_place_of_the_database_waits_for_a_reader() {
     let _reader = engine.commit_and_view().unwrap();
     let chunk = FileChunk { revision: LATER, version: 1, file: FILE, offset: 0, bytes: "file".into() };
     assert!(!engine.receive_file(NodeId::new(1), &chunk).unwrap());
-    assert!(engine.incoming.spool.is_none());
-    assert_eq!((engine.header.head.call_count, engine.incoming.missing_bytes), (1, None));
+    assert!(engine.incoming_transfer.spool.is_none());
+    assert_eq!((engine.header.head.call_count, engine.incoming_transfer.missing_bytes), (1, None));
 }
 
 #[test]
@@ -533,9 +546,9 @@ fn spool_that_lacks_its_first_rows_is_discarded_and_the_state_stays() {
     spool.append_rows(directory, &one_row(Some("earlier"), false)).unwrap();
     spool.verify_next_chunk(directory).unwrap();
     spool.completed_for_snapshot = Some(LATER);
-    engine.incoming.spool = Some(spool);
+    engine.incoming_transfer.spool = Some(spool);
     assert!(engine.install_next_chunk().unwrap());
-    assert!(!engine.is_installing());
+    assert!(!engine.has_complete_spool());
     assert_eq!((engine.header.head.call_count, &engine.header.phase), (1, &Phase::Complete));
 }
 
@@ -557,8 +570,8 @@ fn restart_resumes_only_a_spool_of_its_own_history_and_copy_method() {
         spool.completed_for_snapshot = Some(snapshot);
         spool.save_progress_if_due(directory).unwrap();
         engine.resume_spool().unwrap();
-        assert_eq!(engine.is_installing(), is_resumed, "{spool:?}");
-        assert_eq!(engine.space.directory().unwrap().length(COPY_FILE).unwrap().is_some(), is_resumed);
+        assert_eq!(engine.has_complete_spool(), is_resumed, "{spool:?}");
+        assert_eq!(engine.space.directory().unwrap().file_length(COPY_FILE).unwrap().is_some(), is_resumed);
         assert_eq!(
             (engine.is_anchored(), engine.recorded_version),
             (is_anchored, Some(1)),
@@ -574,7 +587,12 @@ fn offers_rows(
     needed_call_count: u64,
     is_latest: bool,
 ) -> bool {
-    let options = ServeOptions { to: NodeId::new(1).unwrap(), bytes: 100, is_latest, copy_id: 1 };
+    let options = ServeOptions {
+        receiver_id: NodeId::new(1).unwrap(),
+        target_bytes: 100,
+        has_latest_state: is_latest,
+        copy_id: 1,
+    };
     let request = Request { receiver_state, needed_call_count, lowest_version: 1, offset: 0, method: None };
     matches!(
         source.handle.commit_and_read(|engine| engine.plan_read(options, &request)).unwrap(),
@@ -604,8 +622,13 @@ fn source_that_is_behind_continues_only_a_copy_of_its_own_revision() {
 #[test]
 fn source_keeps_no_fragments_for_a_receiver_that_it_does_not_serve() {
     let source = behind();
-    let options = ServeOptions { to: NodeId::new(1).unwrap(), bytes: 1, is_latest: true, copy_id: 1 };
-    let request = after(1..=1, &[]).handle.lock().next_request(Some(StateGap::Empty), 1);
+    let options = ServeOptions {
+        receiver_id: NodeId::new(1).unwrap(),
+        target_bytes: 1,
+        has_latest_state: true,
+        copy_id: 1,
+    };
+    let request = after(1..=1, &[]).handle.lock().encode_next_request(Some(StateGap::Empty), 1);
     source.handle.serve(options, &request).unwrap();
     assert!(source.handle.lock().transfer_source.receivers.is_empty());
 }
@@ -624,7 +647,7 @@ fn data_directory_does_not_replace_the_directory_that_the_application_has_named(
 fn closed_database_can_neither_keep_its_state_nor_be_tampered_with() {
     let stored = after(1..=1, &[b"first"]);
     stored.handle.lock().space.directory = Some(Box::<Disk>::default());
-    stored.handle.lock().position.trust();
+    stored.handle.lock().replay_position.mark_trusted();
     let inspect = || [stored.can_keep_state(), stored.tamper(&Context::new(LATER.index, 1), b"other")];
     assert_eq!(inspect(), [true; 2]);
     stored.handle.lock().close();
@@ -646,12 +669,12 @@ fn survey_measures_the_old_rows_piece_by_piece() {
     };
     for (after, key, measured) in [(None, "a", 1000), (Some("a"), "b", 2000)] {
         assert!(receive(&mut engine, &chunk(after, key, false)));
-        let old_rows = &engine.incoming.estimate.as_ref().unwrap().old_rows;
+        let old_rows = &engine.incoming_transfer.estimate.as_ref().unwrap().old_rows;
         assert_eq!(old_rows.bytes, measured);
         assert_eq!(old_rows.after_key, Some(Bytes::from(key)));
     }
     assert!(receive(&mut engine, &chunk(Some("b"), "c", true)));
-    assert_eq!(engine.incoming.in_place_revision, Some(LATER));
+    assert_eq!(engine.incoming_transfer.in_place_revision, Some(LATER));
 }
 
 #[test]
@@ -664,7 +687,7 @@ fn unused_pages_count_as_room_for_a_copy() {
         engine.space.directory = Some(Disk::with_free(0));
         let rows = vec![(Bytes::from("key"), Bytes::from(vec![1_u8; 1000]))];
         receive(&mut engine, &Chunk::Rows(RowsChunk { rows, ..one_row(None, true) }));
-        assert_eq!(engine.incoming.in_place_revision, in_place);
+        assert_eq!(engine.incoming_transfer.in_place_revision, in_place);
     }
 }
 
@@ -687,7 +710,7 @@ fn full_database_is_synced_once_after_a_view_has_closed() {
     drop(stored.apply(LogIndex::new(2), b"change"));
     stored.handle.lock().space.directory = Some(Disk::with_free(0));
     let syncs_of_round = || {
-        stored.handle.maintain(Maintenance::default()).unwrap();
+        stored.handle.maintain(MaintenanceInput::default()).unwrap();
         table.syncs.swap(0, Relaxed)
     };
     assert!(syncs_of_round() > 0);
@@ -700,7 +723,7 @@ fn full_database_is_synced_once_after_a_view_has_closed() {
 #[cfg(feature = "knobs")]
 fn failed_database_does_not_count_as_a_kept_state() {
     let stored = behind();
-    stored.handle.lock().position.trust();
+    stored.handle.lock().replay_position.mark_trusted();
     assert!(stored.can_keep_state());
     stored.handle.run_guarded(|_| Err::<(), _>("the sync has failed".into())).unwrap_err();
     assert!(!stored.can_keep_state());

@@ -71,8 +71,8 @@ pub async fn compare(other_program: &Path, directory: &Path, options: &Options) 
     let mut other_cluster = Cluster::start_program(other_program, directory, &config).await?;
     // The processes are stopped even after a failure.
     let result = measure(&cluster, &other_cluster, other_program, options).await;
-    cluster.stop().await;
-    other_cluster.stop().await;
+    cluster.kill_all().await;
+    other_cluster.kill_all().await;
     let comparison = result?;
     if options.json {
         println!("{}", serde_json::to_string(&comparison)?);

@@ -73,7 +73,11 @@ enum Profiler {
 }
 
 /// Counts all rows on nodes of this build, and of `other_program` if there is one, and prints them.
-pub async fn count(other_program: Option<&Path>, directory: &Path, options: &Options) -> Result<(), Failure> {
+pub async fn count_and_print(
+    other_program: Option<&Path>,
+    directory: &Path,
+    options: &Options,
+) -> Result<(), Failure> {
     let profilers = find_profilers(directory).await?;
     let other_counts = match other_program {
         Some(other_program) => Some(
@@ -139,7 +143,7 @@ async fn count_build(
         let (command_prefix, timer_config) = match profiler {
             // perf attaches to running processes, so they need no prefix, and keep their default timers.
             Profiler::Perf => (Vec::new(), ""),
-            Profiler::Callgrind(callgrind) => (callgrind.wrapper(), SLOW_TIMERS_CONFIG),
+            Profiler::Callgrind(callgrind) => (callgrind.command_prefix(), SLOW_TIMERS_CONFIG),
         };
         // The metrics use TCP, so they can share the number of the node's UDP port.
         let extra_config_for = |address: &PeerName| {
@@ -149,7 +153,7 @@ async fn count_build(
             Cluster::start_wrapped(command_prefix, program, directory, &extra_config_for).await?;
         // The processes are stopped even after a failure.
         let result = count_rows(&mut cluster, profiler, options, &mut row_counts).await;
-        cluster.stop().await;
+        cluster.kill_all().await;
         result?;
     }
     Ok(row_counts)
@@ -165,7 +169,7 @@ async fn count_rows(
     cluster.wait_for_leader().await?;
     let process_ids = cluster.process_ids();
     if let Profiler::Callgrind(callgrind) = profiler {
-        callgrind.send(&process_ids, "instrumentation on").await?;
+        callgrind.send_command(&process_ids, "instrumentation on").await?;
     }
     for (spec, counts) in options.row_specs().into_iter().zip(row_counts) {
         let RowSpec { workload, caller_count } = spec;
@@ -191,9 +195,9 @@ async fn count_rows(
                 let warm_up_ms = CALLGRIND_ROW_MS / 4;
                 run_bursts(&mut generator, spec, warm_up_ms).await?;
                 // Discards the counts of the warm-up.
-                callgrind.send(&process_ids, "zero").await?;
+                callgrind.send_command(&process_ids, "zero").await?;
                 let operation_count = run_bursts(&mut generator, spec, CALLGRIND_ROW_MS).await?;
-                let totals = callgrind.dump(&process_ids).await?;
+                let totals = callgrind.dump_counts(&process_ids).await?;
                 // A total of 0 means "unknown": callgrind finds no allocations in a binary without symbols.
                 let per_operation = |total| (total > 0).then(|| to_float(total) / to_float(operation_count));
                 counts.instructions = per_operation(totals.instructions);

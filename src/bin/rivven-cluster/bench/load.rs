@@ -132,11 +132,11 @@ impl LoadGenerator {
     }
 
     /// Writes every key once.
-    pub async fn write_keys(&self) -> Result<(), Failure> {
+    pub async fn preload_keys(&self) -> Result<(), Failure> {
         let mut callers = JoinSet::new();
         let key_count = self.key_count;
         for caller_index in 0..PRELOAD_CALLER_COUNT {
-            let client = item_for_caller(&self.connections, caller_index)?;
+            let client = pick_round_robin(&self.connections, caller_index)?;
             let mut rng = self.seed.stream("fill", caller_index);
             callers.spawn(async move {
                 for key_index in (caller_index..key_count).step_by(usize::try_from(PRELOAD_CALLER_COUNT)?) {
@@ -167,7 +167,7 @@ impl LoadGenerator {
             match workload {
                 Workload::Write | Workload::Read => {
                     callers.spawn(run_key_caller(
-                        item_for_caller(&self.connections, caller_index)?,
+                        pick_round_robin(&self.connections, caller_index)?,
                         workload,
                         self.key_count,
                         rng,
@@ -178,7 +178,7 @@ impl LoadGenerator {
                 Workload::Produce { partition_count } => {
                     let producers = self.producers.get(&workload).map(Vec::as_slice).unwrap_or_default();
                     callers.spawn(run_producer(
-                        item_for_caller(producers, caller_index)?,
+                        pick_round_robin(producers, caller_index)?,
                         partition_count,
                         rng,
                         pacer,
@@ -186,7 +186,7 @@ impl LoadGenerator {
                     ));
                 }
                 Workload::Consume { partition_count } => {
-                    let manager = item_for_caller(&self.managers, caller_index)?;
+                    let manager = pick_round_robin(&self.managers, caller_index)?;
                     callers.spawn(run_consumer(
                         manager,
                         topic_name(workload),
@@ -232,7 +232,7 @@ impl LoadGenerator {
 }
 
 /// Returns the connection, manager or producer of a caller. They are assigned round-robin.
-fn item_for_caller<T: Clone>(items: &[T], caller_index: u64) -> Result<T, Failure> {
+fn pick_round_robin<T: Clone>(items: &[T], caller_index: u64) -> Result<T, Failure> {
     if items.is_empty() {
         return Err(Failure("the benchmark has no connection".to_owned()));
     }
@@ -343,7 +343,7 @@ async fn preload_records(
 ) -> Result<(), Failure> {
     let mut callers = JoinSet::new();
     for caller_index in 0..PRELOAD_CALLER_COUNT {
-        let producer = item_for_caller(producers, caller_index)?;
+        let producer = pick_round_robin(producers, caller_index)?;
         let mut rng = seed.stream("records", caller_index);
         callers.spawn(async move {
             for record_index in (caller_index..RECORD_COUNT).step_by(usize::try_from(PRELOAD_CALLER_COUNT)?) {

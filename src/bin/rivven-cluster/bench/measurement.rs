@@ -33,7 +33,7 @@ pub(super) struct Bench<'a> {
 impl<'a> Bench<'a> {
     /// Connects to the cluster, and writes the keys that the workloads use.
     pub(super) async fn start(cluster: &'a Cluster, options: &Options) -> Result<Bench<'a>, Failure> {
-        let operator = cluster.client(Caller::Operator, CLIENT_TIMEOUT)?;
+        let operator = cluster.open_client(Caller::Operator, CLIENT_TIMEOUT)?;
         let generator = connect_and_write_keys(cluster, options.connections, KEY_COUNT).await?;
         Ok(Bench { cluster, operator, generator })
     }
@@ -82,9 +82,9 @@ pub(super) async fn connect_and_write_keys(
     connection_count: usize,
     key_count: u64,
 ) -> Result<LoadGenerator, Failure> {
-    let clients = (0..connection_count).map(|_| cluster.client(Caller::Client, CLIENT_TIMEOUT));
+    let clients = (0..connection_count).map(|_| cluster.open_client(Caller::Client, CLIENT_TIMEOUT));
     let generator = LoadGenerator::new(clients.collect::<Result<_, _>>()?, key_count)?;
-    generator.write_keys().await?;
+    generator.preload_keys().await?;
     Ok(generator)
 }
 

@@ -73,7 +73,7 @@ pub async fn bench(options: &Options) -> Result<(), Failure> {
     };
     let other_program = options.against.as_ref().map(canonicalize).transpose()?;
     if options.counts {
-        return counts::count(other_program.as_deref(), &directory, options).await;
+        return counts::count_and_print(other_program.as_deref(), &directory, options).await;
     }
     if let Some(program) = &other_program {
         return compare::compare(program, &directory, options).await;
@@ -87,9 +87,9 @@ pub async fn bench(options: &Options) -> Result<(), Failure> {
     };
     // The processes are stopped even after a failure.
     let result = measure(&cluster, baseline_cluster.as_ref(), options).await;
-    cluster.stop().await;
+    cluster.kill_all().await;
     if let Some(baseline_cluster) = &mut baseline_cluster {
-        baseline_cluster.stop().await;
+        baseline_cluster.kill_all().await;
     }
     let report = result?;
     if options.json {

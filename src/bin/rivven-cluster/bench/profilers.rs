@@ -69,14 +69,15 @@ impl Perf {
         // This ends `cat`, and perf then prints its report.
         drop(self.child.stdin.take());
         let output = self.child.wait_with_output().await?;
-        parse_events(&String::from_utf8_lossy(&output.stderr)).ok_or_else(|| tool_failure("perf", &output))
+        parse_perf_report(&String::from_utf8_lossy(&output.stderr))
+            .ok_or_else(|| tool_failure("perf", &output))
     }
 }
 
 /// Parses the CSV of `perf stat`, whose lines begin with a count, its unit and the name of the event.
 ///
 /// Returns `None` unless the report has a count for every event.
-fn parse_events(report: &str) -> Option<PerfCounts> {
+fn parse_perf_report(report: &str) -> Option<PerfCounts> {
     const EVENT_COLUMN: usize = 2;
     let count_of = |event: &str| {
         let line = report.lines().find(|line| line.split(',').nth(EVENT_COLUMN) == Some(event))?;
@@ -104,7 +105,7 @@ impl Callgrind {
     }
 
     /// Returns the prefix of a command line that runs a program under callgrind.
-    pub fn wrapper(&self) -> Vec<OsString> {
+    pub fn command_prefix(&self) -> Vec<OsString> {
         // Without `MIMALLOC_PURGE_DELAY`, a node would re-execute itself to set it, and so escape from Valgrind.
         let command_words = "env MIMALLOC_PURGE_DELAY=10000 valgrind --quiet --tool=callgrind --instr-atstart=no \
                      --compress-strings=no";
@@ -115,7 +116,7 @@ impl Callgrind {
     }
 
     /// Sends one of callgrind's monitor commands, such as `zero`, to each process.
-    pub async fn send(&self, process_ids: &[u32], command: &str) -> Result<(), Failure> {
+    pub async fn send_command(&self, process_ids: &[u32], command: &str) -> Result<(), Failure> {
         for process_id in process_ids {
             run_tool(
                 "vgdb",
@@ -131,8 +132,8 @@ impl Callgrind {
     }
 
     /// Returns the counts of these processes since the last `zero` command, which resets them.
-    pub async fn dump(&self, process_ids: &[u32]) -> Result<CallgrindCounts, Failure> {
-        self.send(process_ids, "dump").await?;
+    pub async fn dump_counts(&self, process_ids: &[u32]) -> Result<CallgrindCounts, Failure> {
+        self.send_command(process_ids, "dump").await?;
         let mut profiles = String::new();
         for entry in fs::read_dir(self.profile_dir.path())? {
             let entry = entry?;
@@ -143,7 +144,7 @@ impl Callgrind {
                 fs::remove_file(entry.path())?;
             }
         }
-        Ok(parse_totals(&profiles))
+        Ok(parse_callgrind_profiles(&profiles))
     }
 
     /// Returns an option whose value is a path in the directory of the profiles.
@@ -158,7 +159,7 @@ impl Callgrind {
 ///
 /// `fn=` names a function, `cfn=` one of its callees, and `calls=` the number of these calls. `totals:` has the instructions of
 /// a whole profile.
-fn parse_totals(profiles: &str) -> CallgrindCounts {
+fn parse_callgrind_profiles(profiles: &str) -> CallgrindCounts {
     // A line without a number adds nothing to the sums.
     let leading_number =
         |text: &str| text.split_whitespace().next().and_then(|word| word.parse().ok()).unwrap_or(0);
@@ -205,10 +206,10 @@ mod tests {
         let report = "29,,raw_syscalls:sys_enter,1,100.00,,\n3,,context-switches,1,100.00,,\n\
                       0,,syscalls:sys_enter_sendmsg,1,100.00,,\n51,,page-faults,1,100.00,,\n";
         let counts = PerfCounts { system_calls: 29, context_switches: 3, sendmsg_calls: 0, page_faults: 51 };
-        assert_eq!(parse_events(report), Some(counts));
-        assert_eq!(parse_events(&report.replace("29", "<not supported>")), None);
+        assert_eq!(parse_perf_report(report), Some(counts));
+        assert_eq!(parse_perf_report(&report.replace("29", "<not supported>")), None);
         assert_eq!(
-            parse_events(&report.replace("switches", "switches:u")),
+            parse_perf_report(&report.replace("switches", "switches:u")),
             None,
             "they happen in the kernel"
         );
@@ -217,12 +218,15 @@ mod tests {
     #[test]
     fn profiles_of_all_processes_add_up() {
         let profile = "fn=main\n0 7\ncfn=mi_malloc_aligned\ncalls=5 0\n0 90\ncfn=mi_free\ncalls=4 0\n0 40\ntotals: 137\n";
-        assert_eq!(parse_totals(&profile.repeat(3)), CallgrindCounts { instructions: 411, allocations: 15 });
+        assert_eq!(
+            parse_callgrind_profiles(&profile.repeat(3)),
+            CallgrindCounts { instructions: 411, allocations: 15 }
+        );
     }
 
     #[test]
     fn allocation_counts_once() {
         let profile = "fn=main\ncfn=mi_realloc\ncalls=2 0\n0 9\nfn=mi_realloc\ncfn=_mi_malloc_generic\ncalls=2 0\n0 5\n";
-        assert_eq!(parse_totals(profile), CallgrindCounts { instructions: 0, allocations: 2 });
+        assert_eq!(parse_callgrind_profiles(profile), CallgrindCounts { instructions: 0, allocations: 2 });
     }
 }

@@ -20,7 +20,7 @@ pub struct AuditSummary {
     /// Number of entries in the log of each node.
     pub entry_count: usize,
     /// Number of commands of unknown outcome that took effect.
-    pub unknown_written_count: usize,
+    pub unknown_but_applied_count: usize,
 }
 
 /// Waits until every node has applied the log up to a target index, and returns that index.
@@ -100,7 +100,7 @@ pub async fn audit(
     }
     let unknown_written_count =
         outcomes.unknown.iter().filter(|command| indexes_by_command.contains_key(&command[..])).count();
-    Ok(AuditSummary { entry_count: log.len(), unknown_written_count })
+    Ok(AuditSummary { entry_count: log.len(), unknown_but_applied_count: unknown_written_count })
 }
 
 async fn read_log(operator: &Client, address: &PeerName) -> Result<Vec<Entry>, Failure> {

@@ -79,7 +79,7 @@ pub async fn demo(options: &Options) -> Result<(), Failure> {
         // A failure of the demo takes precedence.
         result = result.and(copy_result);
     }
-    cluster.stop().await;
+    cluster.kill_all().await;
     result?;
     println!("demo: ok, no acknowledged write lost, and no record lost or written twice");
     Ok(())
@@ -87,7 +87,7 @@ pub async fn demo(options: &Options) -> Result<(), Failure> {
 
 /// Makes each node save its flight recording, which holds its latest inputs, and copies the files.
 async fn copy_flight_recordings(cluster: &Cluster, directory: &Path) -> Result<(), Failure> {
-    let operator = cluster.client(Caller::Operator, CLIENT_TIMEOUT)?;
+    let operator = cluster.open_client(Caller::Operator, CLIENT_TIMEOUT)?;
     std::fs::create_dir_all(directory)?;
     for (node, address) in cluster.addresses_by_node() {
         // The node writes the file into its own directory, which is on this host.
@@ -120,8 +120,8 @@ async fn run(cluster: &mut Cluster, options: &Options) -> Result<(), Failure> {
 
     let total_commands = options.commands * options.rounds;
     let progress_bar = new_progress_bar(total_commands);
-    let client = cluster.client(Caller::Client, CLIENT_TIMEOUT)?;
-    let operator = cluster.client(Caller::Operator, CLIENT_TIMEOUT)?;
+    let client = cluster.open_client(Caller::Client, CLIENT_TIMEOUT)?;
+    let operator = cluster.open_client(Caller::Operator, CLIENT_TIMEOUT)?;
     let workload = Workload::start(total_commands, options.clients, client, progress_bar.clone());
     // Each round kills a node halfway through its commands. Round 0 kills the leader.
     with_step_timeout("half of the commands", workload.wait_for_outcomes(options.commands / 2)).await?;
@@ -180,14 +180,14 @@ async fn kill_leader(
     leader: &ElectedLeader,
     progress_bar: &ProgressBar,
 ) -> Result<Failover, Failure> {
-    let probe_client = cluster.client(Caller::Client, CLIENT_TIMEOUT)?;
+    let probe_client = cluster.open_client(Caller::Client, CLIENT_TIMEOUT)?;
     let mut survivors = Vec::new();
     for (node, address) in cluster.addresses_by_node() {
         if node != leader.node {
             survivors.push(address);
         }
     }
-    cluster.discard_soft_states();
+    cluster.discard_soft_state_changes();
     cluster.kill(leader.node).await?;
     let killed_at = Instant::now();
     print_above_bar(progress_bar, &format!("killed node {}, the leader, with SIGKILL", leader.node));
@@ -215,7 +215,7 @@ async fn wait_for_leader_after_term(
 ) -> Result<ElectedLeader, Failure> {
     with_step_timeout("a leader", async {
         loop {
-            let SoftStateChange { node, soft_state, observed_at } = cluster.next_soft_state().await?;
+            let SoftStateChange { node, soft_state, observed_at } = cluster.next_soft_state_change().await?;
             if soft_state.role == Role::Leader && soft_state.term > previous_term {
                 return Ok(ElectedLeader { node, term: soft_state.term, observed_at });
             }
@@ -228,7 +228,7 @@ async fn wait_for_leader_after_term(
 async fn wait_for_campaign(cluster: &mut Cluster) -> Result<Instant, Failure> {
     with_step_timeout("a survivor to detect the failure", async {
         loop {
-            let SoftStateChange { soft_state, observed_at, .. } = cluster.next_soft_state().await?;
+            let SoftStateChange { soft_state, observed_at, .. } = cluster.next_soft_state_change().await?;
             if matches!(soft_state.role, Role::PreCandidate | Role::Candidate) {
                 return Ok(observed_at);
             }
@@ -276,7 +276,7 @@ fn print_command_report(
     println!("  commands acknowledged              {:>8}", outcomes.acknowledged.len());
     println!("  commands failed (never appended)   {:>8}", outcomes.failed.len());
     println!("  commands of unknown outcome        {:>8}", outcomes.unknown.len());
-    println!("    of these found in the log        {:>8}", summary.unknown_written_count);
+    println!("    of these found in the log        {:>8}", summary.unknown_but_applied_count);
     println!("  log entries, equal on all nodes    {:>8}", summary.entry_count);
     println!();
 }

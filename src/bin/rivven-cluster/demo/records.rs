@@ -59,7 +59,7 @@ struct ProduceResults {
     /// The records of each worker are in the order in which it sent them.
     acknowledged: Vec<AcknowledgedRecord>,
     /// The records that may or may not have been written.
-    unknown: Vec<u64>,
+    unknown_serial_numbers: Vec<u64>,
     max_latency: Duration,
 }
 
@@ -93,7 +93,7 @@ pub async fn run(
     rng: &mut Stream,
     bar: &ProgressBar,
 ) -> Result<AuditSummary, Failure> {
-    let client = cluster.client(Caller::Client, CLIENT_TIMEOUT)?;
+    let client = cluster.open_client(Caller::Client, CLIENT_TIMEOUT)?;
     let manager = PartitionManager::open(client.clone(), PartitionSettings::default()).await?;
     with_step_timeout("all nodes to hold partitions", manager.wait_for_nodes(NODE_COUNT)).await?;
     manager.create_topic(NewTopic::new(TOPIC, PARTITION_COUNT)).await?;
@@ -218,7 +218,7 @@ async fn run_worker(
                     offset,
                 });
             }
-            Err(ProduceFailure::Unknown(_)) => results.unknown.push(serial_number),
+            Err(ProduceFailure::Unknown(_)) => results.unknown_serial_numbers.push(serial_number),
             Err(error) => return Err(error.into()),
         }
         bar.inc(1);
@@ -274,8 +274,8 @@ async fn audit(
         |serial_number: &&u64| locations_by_value.contains_key(serial_number.to_string().as_bytes());
     Ok(AuditSummary {
         acknowledged_count: results.acknowledged.len(),
-        unknown_count: results.unknown.len(),
-        unknown_written_count: results.unknown.iter().filter(is_written).count(),
+        unknown_count: results.unknown_serial_numbers.len(),
+        unknown_written_count: results.unknown_serial_numbers.iter().filter(is_written).count(),
         max_latency: results.max_latency,
     })
 }

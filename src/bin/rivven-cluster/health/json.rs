@@ -6,7 +6,7 @@ use rivven_cluster::quic::{ClusterHealth, CrowdedPartition, MemberHealth};
 use serde::Serialize;
 
 use super::problems::Finding;
-use super::survey::{MemberState, Placement, Survey};
+use super::survey::{MemberState, PartitionCounts, Survey};
 
 #[derive(Serialize)]
 pub struct Report<'a> {
@@ -47,7 +47,7 @@ struct Member<'a> {
     problems: Vec<ProblemJson>,
     /// Number of committed log entries that the member has not applied.
     lag: Option<u64>,
-    partitions: Option<Placement>,
+    partitions: Option<PartitionCounts>,
     /// The member's release, load, disk usage and certificate expiry.
     vitals: Option<&'a Vitals>,
 }
@@ -105,7 +105,7 @@ impl<'a> Member<'a> {
             stop_obstacle: member.stop_obstacle.as_ref().map(ToString::to_string),
             problems,
             lag: member.lag,
-            partitions: Placement::of(health, member.node),
+            partitions: PartitionCounts::of(health, member.node),
             vitals: member.vitals(),
         }
     }

@@ -103,7 +103,7 @@ pub async fn health(options: &Options) -> Result<(), Failure> {
     if options.json {
         print_json(&json::Report::new(&survey, &findings))?;
     } else {
-        for line in text::view(&survey, &findings) {
+        for line in text::report_lines(&survey, &findings) {
             println!("{line}");
         }
     }

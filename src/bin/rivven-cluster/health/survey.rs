@@ -63,7 +63,7 @@ pub enum MemberState {
 
 /// The partition counts of a member.
 #[derive(Clone, Copy, Serialize)]
-pub struct Placement {
+pub struct PartitionCounts {
     /// Number of partitions of which the member has a replica.
     pub replicas: usize,
     /// Number of partitions that the member leads.
@@ -74,7 +74,7 @@ impl Surveyor {
     /// Opens a client that waits up to `leader_timeout` for a leader.
     pub fn open(connection: &ConnectionOptions, leader_timeout: Duration) -> Result<Surveyor, Failure> {
         let cluster_config = connection.read_cluster_config()?;
-        let client = connection.client_with_default_timeout(leader_timeout)?;
+        let client = connection.connect_with_default_timeout(leader_timeout)?;
         Ok(Surveyor {
             // This overrides `--timeout`, which with `--wait` is the limit of the whole command.
             client: client.with_timeout(leader_timeout),
@@ -86,9 +86,9 @@ impl Surveyor {
 
     /// Asks all members. Fails only if the cluster denies access.
     pub async fn survey(&mut self) -> Result<Survey, Failure> {
-        let mut health = self.query().await?;
+        let mut health = self.query_health().await?;
         if should_query_again(&health) {
-            health = self.query().await?;
+            health = self.query_health().await?;
         }
         if let Ok(health) = &health {
             self.addresses = health.members.iter().filter_map(|member| member.address.clone()).collect();
@@ -102,7 +102,7 @@ impl Surveyor {
     }
 
     /// Asks the cluster once. An outage is a valid result of a survey, whereas a [`Failure`] ends the command.
-    async fn query(&self) -> Result<Result<ClusterHealth, Outage>, Failure> {
+    async fn query_health(&self) -> Result<Result<ClusterHealth, Outage>, Failure> {
         match self.client.cluster_health().await {
             Ok(health) => Ok(Ok(health)),
             Err(error @ (ClientError::Unavailable(_) | ClientError::Unknown(_))) => {
@@ -172,7 +172,7 @@ impl MemberState {
         }
         let node_record = health.metadata.as_ref().and_then(|metadata| metadata.node(member.node));
         let has_replicas =
-            || Placement::of(health, member.node).is_some_and(|placement| placement.replicas > 0);
+            || PartitionCounts::of(health, member.node).is_some_and(|placement| placement.replicas > 0);
         match node_record {
             Some(node_record) if node_record.is_draining && has_replicas() => MemberState::Draining,
             Some(node_record) if node_record.is_draining => MemberState::Drained,
@@ -193,9 +193,9 @@ impl MemberState {
     }
 }
 
-impl Placement {
+impl PartitionCounts {
     /// Returns `None` if no leader has supplied the metadata, and for a node that is not registered with the partition controller.
-    pub fn of(health: &ClusterHealth, node: NodeId) -> Option<Placement> {
+    pub fn of(health: &ClusterHealth, node: NodeId) -> Option<PartitionCounts> {
         let metadata = health.metadata.as_ref()?;
         let is_registered = metadata.node(node).is_some();
         if !is_registered {
@@ -203,6 +203,6 @@ impl Placement {
         }
         let partitions = || metadata.partitions_of(node).filter_map(|id| metadata.partition(id));
         let led_count = partitions().filter(|partition| partition.leader == Some(node)).count();
-        Some(Placement { replicas: partitions().count(), leads: led_count })
+        Some(PartitionCounts { replicas: partitions().count(), leads: led_count })
     }
 }

@@ -9,7 +9,7 @@ use rivven_cluster::node::Part;
 use rivven_cluster::quic::{ClusterHealth, MemberHealth};
 
 use super::problems::{Finding, Severity};
-use super::survey::{MemberState, Placement, Survey, disk_used_percent};
+use super::survey::{MemberState, PartitionCounts, Survey, disk_used_percent};
 use crate::plural::counted;
 
 /// Limits for the width of the view, in characters.
@@ -38,7 +38,7 @@ pub fn view_width() -> usize {
 }
 
 /// Returns the whole view. Its last line says whether the cluster is healthy.
-pub fn view(survey: &Survey, findings: &[Finding]) -> Vec<String> {
+pub fn report_lines(survey: &Survey, findings: &[Finding]) -> Vec<String> {
     let mut lines = overview(survey);
     lines.extend(findings.iter().flat_map(finding_lines));
     lines.extend(verdict(survey));
@@ -52,7 +52,7 @@ pub fn overview(survey: &Survey) -> Vec<String> {
     };
     let mut lines = wrap(&format!("cluster {}: {}", survey.cluster, headline(health)), INDENT);
     lines.push(String::new());
-    lines.extend(table(health));
+    lines.extend(table_lines(health));
     lines.push(String::new());
     lines
 }
@@ -126,9 +126,9 @@ pub fn describe_leadership(health: &ClusterHealth) -> String {
     }
 }
 
-fn table(health: &ClusterHealth) -> Vec<String> {
+fn table_lines(health: &ClusterHealth) -> Vec<String> {
     let mut rows = vec![COLUMN_TITLES.map(str::to_owned)];
-    rows.extend(health.members.iter().map(|member| row(health, member)));
+    rows.extend(health.members.iter().map(|member| member_cells(health, member)));
     let mut widths: [usize; COLUMN_TITLES.len()] =
         std::array::from_fn(|column| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0));
     let table_width = widths.iter().sum::<usize>() + COLUMN_GAP.len() * (widths.len() - 1);
@@ -151,7 +151,7 @@ fn format_row(cells: &[String], widths: &[usize]) -> String {
     padded_cells.join(COLUMN_GAP).trim_end().to_owned()
 }
 
-fn row(health: &ClusterHealth, member: &MemberHealth) -> [String; COLUMN_TITLES.len()] {
+fn member_cells(health: &ClusterHealth, member: &MemberHealth) -> [String; COLUMN_TITLES.len()] {
     let or_unknown = |cell: Option<String>| cell.unwrap_or_else(|| UNKNOWN_CELL.to_owned());
     // The *vitals* are the member's runtime metrics.
     let vitals = member.vitals();
@@ -166,8 +166,8 @@ fn row(health: &ClusterHealth, member: &MemberHealth) -> [String; COLUMN_TITLES.
     });
     let is_leader = health.leader == Some(member.node);
     // The number of partitions that the member leads, out of those of which it has a replica.
-    let leading_cell =
-        Placement::of(health, member.node).map(|counts| format!("{}/{}", counts.leads, counts.replicas));
+    let leading_cell = PartitionCounts::of(health, member.node)
+        .map(|counts| format!("{}/{}", counts.leads, counts.replicas));
     [
         member.node.to_string(),
         crate::members::describe_role(member.part, is_leader).to_owned(),

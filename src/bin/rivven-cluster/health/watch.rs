@@ -50,7 +50,7 @@ pub async fn watch(mut surveyor: Surveyor, json: bool) -> Result<(), Failure> {
             let round = Round { time: &time, report: Report::new(&survey, &findings), events: &events };
             serde_json::to_string(&round)? + "\n"
         } else {
-            let mut lines = if is_first_round { text::view(&survey, &findings) } else { Vec::new() };
+            let mut lines = if is_first_round { text::report_lines(&survey, &findings) } else { Vec::new() };
             for event in &events {
                 lines.extend(text::wrap(&format!("{time}  {event}"), text::INDENT));
             }

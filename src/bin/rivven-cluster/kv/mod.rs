@@ -88,7 +88,7 @@ enum Action {
     },
     /// List keys in byte order, one per line: key, tab, value.
     #[command(override_usage = "rivven-cluster kv list [OPTIONS] [--prefix <PREFIX>]")]
-    // `list` takes the positional key as a prefix, and its help shows only `--prefix`.
+    // `print_keys` takes the positional key as a prefix, and its help shows only `--prefix`.
     #[command(mut_arg("key", |key| key.hide(true)))]
     List {
         #[command(flatten)]
@@ -170,7 +170,7 @@ impl Revision {
 
 /// Runs the `kv` subcommand.
 pub async fn kv(options: &Options) -> Result<ExitCode, Failure> {
-    let client = options.action.connection().client()?;
+    let client = options.action.connection().connect()?;
     let result = execute(&client, &options.action).await;
     client.close();
     result
@@ -179,12 +179,12 @@ pub async fn kv(options: &Options) -> Result<ExitCode, Failure> {
 async fn execute(client: &Client, action: &Action) -> Result<ExitCode, Failure> {
     match action {
         Action::Get { keys: Keys::One(key), revision, raw: omits_newline, format, .. } => {
-            return read::get(client, key, revision.index(), *omits_newline, format).await;
+            return read::print_value(client, key, revision.index(), *omits_newline, format).await;
         }
         Action::Get { keys: keys @ Keys::Prefix(prefix), revision, format, .. } => {
             let pager = Pager::open(client, keys.range(), revision.index()).await?;
             let keys_only = false;
-            let key_count = read::list(pager, keys_only, format).await?;
+            let key_count = read::print_keys(pager, keys_only, format).await?;
             if key_count == 0 {
                 eprintln!("error: no key has the prefix {prefix:?}");
                 return Ok(ExitCode::from(EXIT_ABSENT));
@@ -210,7 +210,7 @@ async fn execute(client: &Client, action: &Action) -> Result<ExitCode, Failure> 
                 if let Some(limit) = limit {
                     pager.set_key_limit(*limit);
                 }
-                read::list(pager, *keys_only, format).await?;
+                read::print_keys(pager, *keys_only, format).await?;
             }
         }
         Action::Watch { keys, after, format, .. } => {

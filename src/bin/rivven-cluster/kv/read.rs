@@ -13,7 +13,7 @@ use super::json::{Encoding, KeyList};
 use crate::output::{Failure, print_json};
 
 /// Prints the value of a key, now or at the log index `at`. With `omits_newline`, no newline follows it.
-pub(super) async fn get(
+pub(super) async fn print_value(
     client: &Client,
     key: &OsStr,
     at: Option<LogIndex>,
@@ -21,7 +21,7 @@ pub(super) async fn get(
     format: &Format,
 ) -> Result<ExitCode, Failure> {
     let mut pager = Pager::open(client, Range::key(to_bytes(key)), at).await?;
-    let page = pager.next().await.map_err(to_read_failure)?;
+    let page = pager.next_page().await.map_err(to_read_failure)?;
     let Some((stored_key, entry)) = page.as_ref().and_then(|page| page.entries.first()) else {
         match at {
             Some(at) => eprintln!("error: key {key:?} did not exist at index {at}"),
@@ -48,7 +48,7 @@ pub(super) async fn get(
 }
 
 /// Prints keys, and returns how many it has read.
-pub(super) async fn list(pager: Pager<'_>, keys_only: bool, format: &Format) -> Result<usize, Failure> {
+pub(super) async fn print_keys(pager: Pager<'_>, keys_only: bool, format: &Format) -> Result<usize, Failure> {
     match format.json_encoding() {
         Some(encoding) => list_as_json(pager, keys_only, encoding).await,
         None => list_as_lines(pager, keys_only).await,
@@ -57,7 +57,7 @@ pub(super) async fn list(pager: Pager<'_>, keys_only: bool, format: &Format) -> 
 
 async fn list_as_lines(mut pager: Pager<'_>, keys_only: bool) -> Result<usize, Failure> {
     let mut key_count = 0;
-    while let Some(page) = pager.next().await.map_err(to_read_failure)? {
+    while let Some(page) = pager.next_page().await.map_err(to_read_failure)? {
         key_count += page.entries.len();
         let mut output = Vec::new();
         for (key, entry) in &page.entries {
@@ -77,7 +77,7 @@ async fn list_as_lines(mut pager: Pager<'_>, keys_only: bool) -> Result<usize, F
 
 async fn list_as_json(mut pager: Pager<'_>, keys_only: bool, encoding: Encoding) -> Result<usize, Failure> {
     let mut key_list = KeyList { at: None, keys: Vec::new() };
-    while let Some(page) = pager.next().await.map_err(to_read_failure)? {
+    while let Some(page) = pager.next_page().await.map_err(to_read_failure)? {
         // The list has the index of its first page.
         key_list.at.get_or_insert(page.at);
         for (key, entry) in &page.entries {
@@ -139,7 +139,7 @@ impl<'a> Pager<'a> {
         self.remaining_key_count = key_limit;
     }
 
-    pub(super) async fn next(&mut self) -> Result<Option<Page>, ClientError> {
+    pub(super) async fn next_page(&mut self) -> Result<Option<Page>, ClientError> {
         let Some(scan) = self.next_scan.take() else { return Ok(None) };
         let page_key_limit = self.remaining_key_count.min(SCANNED_MAX);
         let scan = Scan { limit: page_key_limit, ..scan };

@@ -118,7 +118,7 @@ async fn resync(
     // The log index at which the last page was read. There is always a page, so the default is overwritten.
     let mut read_index = LogIndex::default();
     let mut deleted_keys = printed_keys.clone();
-    while let Some(page) = pager.next().await? {
+    while let Some(page) = pager.next_page().await? {
         read_index = page.at;
         for (key, entry) in page.entries {
             deleted_keys.remove(&key);

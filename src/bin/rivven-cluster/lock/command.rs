@@ -17,7 +17,7 @@ use tokio::process::{Child, Command};
 use tokio::signal::unix::SignalKind;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::processes::{adopt_orphans, descendants, signal_descendants};
+use super::processes::{become_subreaper, descendants, signal_descendants};
 
 /// Environment variable with the fencing token.
 const TOKEN_VARIABLE: &str = "RIVVEN_FENCING_TOKEN";
@@ -28,7 +28,7 @@ const EXIT_NOT_FOUND: u8 = 127;
 /// The exit code after a signal is this base plus the signal number.
 const SIGNAL_EXIT_BASE: i32 = 128;
 /// Exit code if that of the command is unknown or out of range.
-pub const UNKNOWN_EXIT_CODE: u8 = u8::MAX;
+pub const EXIT_UNKNOWN: u8 = u8::MAX;
 /// Interval between two rounds of SIGKILL. One round can miss processes that are forked meanwhile.
 pub const KILL_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// Time after which processes that survive SIGKILL are reported, such as one that is blocked on a broken disk.
@@ -54,7 +54,7 @@ pub struct RunningCommand {
 impl RunningCommand {
     /// Starts the guard, which starts the command with the fencing token in its environment. If that fails, the guard reports it.
     pub fn start(command: &[OsString], fencing_token: u64) -> io::Result<RunningCommand> {
-        adopt_orphans()?;
+        become_subreaper()?;
         let has_terminal = File::open("/dev/tty").is_ok();
         let has_own_process_group = !has_terminal;
         // The guard is a subcommand of this binary. `/proc/self/exe` works even if an upgrade has replaced the file.
@@ -84,7 +84,7 @@ impl RunningCommand {
     }
 
     /// Passes on a signal that this process received.
-    pub fn forward(&self, signal: SignalKind) {
+    pub fn forward_signal(&self, signal: SignalKind) {
         // A terminal sends SIGINT and SIGQUIT to its whole process group, so a command in this group has received them already.
         // Many programs skip their graceful shutdown if they get one twice.
         let is_terminal_signal = [SignalKind::interrupt(), SignalKind::quit()].contains(&signal);
@@ -94,7 +94,7 @@ impl RunningCommand {
     }
 
     /// Sends SIGTERM to the command and its descendants, and SIGKILL to those that still run at `kill_at`.
-    pub async fn kill(mut self, kill_at: Instant) {
+    pub async fn terminate(mut self, kill_at: Instant) {
         self.send_signal(SignalKind::terminate());
         if timeout_at(kill_at, self.guard.wait()).await.is_err() {
             self.kill_all().await;
@@ -158,12 +158,12 @@ pub fn exit_code_of_spawn_error(error: &io::Error) -> u8 {
 
 /// Returns the exit code of a program that ends because of a signal.
 pub fn exit_code_of_signal(signal: i32) -> u8 {
-    u8::try_from(SIGNAL_EXIT_BASE + signal).unwrap_or(UNKNOWN_EXIT_CODE)
+    u8::try_from(SIGNAL_EXIT_BASE + signal).unwrap_or(EXIT_UNKNOWN)
 }
 
 fn exit_code(status: ExitStatus) -> u8 {
     match status.code() {
-        Some(code) => u8::try_from(code).unwrap_or(UNKNOWN_EXIT_CODE),
+        Some(code) => u8::try_from(code).unwrap_or(EXIT_UNKNOWN),
         // A process without an exit code was terminated by a signal, so the default is never used.
         None => exit_code_of_signal(status.signal().unwrap_or_default()),
     }

@@ -32,10 +32,10 @@ use tokio::signal::unix::SignalKind;
 use tokio::time::{Instant, sleep};
 
 use super::command::{
-    FORWARDED_SIGNALS, KILL_RETRY_INTERVAL, UNKNOWN_EXIT_CODE, exit_code_of_signal, exit_code_of_spawn_error,
+    EXIT_UNKNOWN, FORWARDED_SIGNALS, KILL_RETRY_INTERVAL, exit_code_of_signal, exit_code_of_spawn_error,
     format_process_ids,
 };
-use super::processes::{adopt_orphans, descendants, signal_descendants};
+use super::processes::{become_subreaper, descendants, signal_descendants};
 use crate::output::Failure;
 use crate::signals::Signals;
 
@@ -64,7 +64,7 @@ struct CommandExit {
 
 /// Runs the command, and returns its exit code once all descendants have exited.
 pub async fn guard(options: &GuardOptions) -> Result<ExitCode, Failure> {
-    adopt_orphans()?;
+    become_subreaper()?;
     request_parent_death_signal()?;
     let own_pid = getpid().as_raw_pid();
     let parent_pid = Pid::from_raw(options.parent);
@@ -95,7 +95,7 @@ pub async fn guard(options: &GuardOptions) -> Result<ExitCode, Failure> {
                 Ok(None) => break,
                 // `ECHILD`: no child is left.
                 Err(_) => {
-                    let code = command_exit.map_or(UNKNOWN_EXIT_CODE, |exit| exit.code);
+                    let code = command_exit.map_or(EXIT_UNKNOWN, |exit| exit.code);
                     return Ok(ExitCode::from(code));
                 }
             }
@@ -130,7 +130,7 @@ fn request_parent_death_signal() -> io::Result<()> {
 
 fn exit_code(status: WaitStatus) -> u8 {
     match status.exit_status() {
-        Some(code) => u8::try_from(code).unwrap_or(UNKNOWN_EXIT_CODE),
+        Some(code) => u8::try_from(code).unwrap_or(EXIT_UNKNOWN),
         // A process without an exit code was terminated by a signal.
         None => exit_code_of_signal(status.terminating_signal().unwrap_or_default()),
     }

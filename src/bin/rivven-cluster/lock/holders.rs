@@ -67,7 +67,7 @@ fn format_current_time() -> Option<String> {
 
 /// Prints the holders and waiters of a lock.
 pub async fn show(connection: &ConnectionOptions, name: &str, json: bool) -> Result<ExitCode, Failure> {
-    let client = connection.client()?;
+    let client = connection.connect()?;
     let entries: Vec<QueueEntry> =
         client.lock_places(name).await?.into_iter().map(QueueEntry::from).collect();
     client.close();

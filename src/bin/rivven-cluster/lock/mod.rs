@@ -221,7 +221,7 @@ fn leader_value(connection: &ConnectionOptions, value: Option<&OsString>) -> Res
         let client_name = connection.read_cluster_config()?.credentials.sender().principal;
         return Ok(client_name.to_string().into());
     }
-    let node_file = crate::file::read(&connection.config)?;
+    let node_file = crate::file::read_node_file(&connection.config)?;
     Ok(node_file.runnable.advertise_address.to_string().into())
 }
 
@@ -236,7 +236,7 @@ fn to_exit_code(result: Result<u8, Failure>) -> ExitCode {
 
 /// Prints the leader of an election.
 async fn show_leader(connection: &ConnectionOptions, name: &str, json: bool) -> Result<ExitCode, Failure> {
-    let client = connection.client()?;
+    let client = connection.connect()?;
     let leader = client.leader(name).await?;
     client.close();
     let Some((value, token)) = leader else {
@@ -262,7 +262,7 @@ async fn run_under_lock(
     let mut signals = Signals::listen(&FORWARDED_SIGNALS)?;
     // As for flock(1), a timeout of 0 means not to wait for other holders.
     let request_timeout = if connection.timeout == Some(Duration::ZERO) { None } else { connection.timeout };
-    let client = ConnectionOptions { timeout: request_timeout, ..connection.clone() }.client()?;
+    let client = ConnectionOptions { timeout: request_timeout, ..connection.clone() }.connect()?;
     let wait_limit = lease_options.wait.or(connection.timeout);
     let deadline = wait_limit.map(|wait_limit| Instant::now() + wait_limit);
     let waiter = LockWaiter { client: &client, name, kind, lease_options, command };
@@ -493,10 +493,10 @@ async fn run_command(
                 }
             },
             kill_at = &mut lease_loss => {
-                running_command.kill(kill_at).await;
+                running_command.terminate(kill_at).await;
                 return None;
             }
-            signal = signals.next() => running_command.forward(signal),
+            signal = signals.next() => running_command.forward_signal(signal),
         }
     }
 }

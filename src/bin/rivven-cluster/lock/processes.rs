@@ -88,7 +88,7 @@ fn insert_process(children_by_parent: &mut ChildrenByParent, pid: RawPid, state_
 }
 
 /// Makes this process a subreaper, which becomes the parent of its orphaned descendants. Does nothing except on Linux.
-pub fn adopt_orphans() -> io::Result<()> {
+pub fn become_subreaper() -> io::Result<()> {
     #[cfg(target_os = "linux")]
     rustix::process::set_child_subreaper(Some(getpid()))?;
     Ok(())

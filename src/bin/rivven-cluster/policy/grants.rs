@@ -56,18 +56,18 @@ fn parse_produce(text: &str) -> Result<GrantArgument, &'static str> {
 
 impl GrantOptions {
     /// Iterates over the grants of each argument.
-    pub fn per_argument(&self) -> impl Iterator<Item = &[Grant]> {
+    pub fn grants_per_argument(&self) -> impl Iterator<Item = &[Grant]> {
         self.read.iter().chain(&self.write).chain(&self.produce).map(|argument| argument.grants.as_slice())
     }
 
     /// Returns the grants of all arguments.
-    pub fn to_vec(&self) -> Vec<Grant> {
-        self.per_argument().flatten().cloned().collect()
+    pub fn all_grants(&self) -> Vec<Grant> {
+        self.grants_per_argument().flatten().cloned().collect()
     }
 
     /// Warns of each argument that matches nothing or everything.
     pub fn warn_of_mistakes(&self) {
-        for mistake in self.per_argument().filter_map(describe_likely_mistake) {
+        for mistake in self.grants_per_argument().filter_map(describe_likely_mistake) {
             eprintln!("note: {mistake}");
         }
     }

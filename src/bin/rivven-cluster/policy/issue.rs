@@ -54,7 +54,7 @@ impl IssueOptions {
         // The holder's name also determines its role.
         let name = self.name;
         let requested_expiry = SystemTime::now() + Duration::from_secs(self.ttl);
-        let credentials = self.issue(connection, &cluster_config, requested_expiry)?;
+        let credentials = self.issue_credentials(connection, &cluster_config, requested_expiry)?;
         // With `--out /dev/stdout`, the report must not end up in the written file.
         let writes_to_stdout = self.out.as_deref().is_some_and(is_standard_output);
         let print_line =
@@ -101,7 +101,7 @@ impl IssueOptions {
     }
 
     /// Signs a new certificate with the CA of `--authority`, or else with that of the node.
-    fn issue(
+    fn issue_credentials(
         &self,
         connection: &ConnectionOptions,
         cluster_config: &ClusterConfig,

@@ -24,7 +24,7 @@ const GRANT_FLAGS: [&str; 3] = ["read", "write", "produce"];
 /// Issue named certificates, restrict clients, and revoke access.
 ///
 /// A name is `NAME.client` or `NAME.operator`. Certificates without a name are `client` and `operator`. Except for
-/// `issue` and `show`, these commands need an operator certificate.
+/// `issue` and `show_own_access`, these commands need an operator certificate.
 #[derive(clap::Args)]
 pub struct Options {
     #[command(subcommand)]
@@ -157,35 +157,35 @@ fn looks_like_serial_or_fingerprint(text: &str) -> bool {
 pub async fn access(options: &Options) -> Result<(), Failure> {
     match &options.action {
         Action::Issue { connection, issue } => issue.run(connection).await?,
-        Action::Show { connection, json } => show(connection, *json).await?,
+        Action::Show { connection, json } => show_own_access(connection, *json).await?,
         // With `--nothing`, `grants` is empty.
         Action::Restrict { connection, name, grants, nothing: _ } => {
-            let operator = connection.for_administration().client()?;
+            let operator = connection.for_administration().connect()?;
             grants.warn_of_mistakes();
-            operator.restrict(*name, grants.to_vec()).await?;
+            operator.restrict(*name, grants.all_grants()).await?;
             fetch_and_print_access(&operator, name).await?;
             operator.close();
         }
         Action::Grant { connection, edit: GrantEdit { name, grants } } => {
-            let operator = connection.for_administration().client()?;
+            let operator = connection.for_administration().connect()?;
             grants.warn_of_mistakes();
-            operator.grant(*name, grants.to_vec()).await?;
+            operator.grant(*name, grants.all_grants()).await?;
             fetch_and_print_access(&operator, name).await?;
             operator.close();
         }
         Action::Withdraw { connection, edit: GrantEdit { name, grants } } => {
-            let operator = connection.for_administration().client()?;
+            let operator = connection.for_administration().connect()?;
             withdraw(&operator, name, grants).await?;
             operator.close();
         }
         Action::Unrestrict { connection, name } => {
-            let operator = connection.for_administration().client()?;
+            let operator = connection.for_administration().connect()?;
             operator.unrestrict(*name).await?;
             fetch_and_print_access(&operator, name).await?;
             operator.close();
         }
         Action::Revoke { connection, target } => {
-            let operator = connection.for_administration().client()?;
+            let operator = connection.for_administration().connect()?;
             let revocation = target.to_revocation()?;
             operator.revoke(revocation).await?;
             println!("revoked {revocation}");
@@ -193,7 +193,7 @@ pub async fn access(options: &Options) -> Result<(), Failure> {
             operator.close();
         }
         Action::Reinstate { connection, target } => {
-            let operator = connection.for_administration().client()?;
+            let operator = connection.for_administration().connect()?;
             let revocation = target.to_revocation()?;
             let was_revoked = operator.policy().await?.revocations().any(|existing| *existing == revocation);
             operator.reinstate(revocation).await?;
@@ -204,8 +204,8 @@ pub async fn access(options: &Options) -> Result<(), Failure> {
             operator.close();
         }
         Action::List { connection, json } => {
-            let operator = connection.for_administration().client()?;
-            list(&operator.policy().await?, *json)?;
+            let operator = connection.for_administration().connect()?;
+            print_policy(&operator.policy().await?, *json)?;
             operator.close();
         }
     }
@@ -217,9 +217,9 @@ fn default_client_name() -> Principal {
     Principal::from(Caller::Client)
 }
 
-async fn show(connection: &ConnectionOptions, json: bool) -> Result<(), Failure> {
+async fn show_own_access(connection: &ConnectionOptions, json: bool) -> Result<(), Failure> {
     let Sender { principal, certificate, .. } = connection.read_cluster_config()?.credentials.sender();
-    let client = connection.client()?;
+    let client = connection.connect()?;
     let grants = client.own_grants().await?;
     client.close();
     if json {
@@ -246,7 +246,7 @@ fn check_has_grants(policy: &Policy, name: &Principal, grants: &GrantOptions) ->
         return Ok(());
     };
     // An argument such as `all:PREFIX` stands for several grants, and counts as missing only if the client has none of them.
-    for argument_grants in grants.per_argument() {
+    for argument_grants in grants.grants_per_argument() {
         let has_any = argument_grants.iter().any(|grant| current_grants.contains(grant));
         if !has_any {
             let missing_text = describe_grants(Some(argument_grants));
@@ -262,7 +262,7 @@ fn check_has_grants(policy: &Policy, name: &Principal, grants: &GrantOptions) ->
 /// Removes grants, and prints a note for each one whose access the remaining grants still allow.
 async fn withdraw(operator: &Client, name: &Principal, grants: &GrantOptions) -> Result<(), Failure> {
     check_has_grants(&operator.policy().await?, name, grants)?;
-    operator.withdraw(*name, grants.to_vec()).await?;
+    operator.withdraw(*name, grants.all_grants()).await?;
     let policy = fetch_and_print_access(operator, name).await?;
     let is_still_allowed = |grant: &Grant| {
         // A client without a list of grants is unrestricted.
@@ -271,7 +271,7 @@ async fn withdraw(operator: &Client, name: &Principal, grants: &GrantOptions) ->
         let permissions = Permissions::new(name, remaining_grants);
         permissions.require_name(grant.access, grant.resource, &grant.prefix).is_ok()
     };
-    for grant in grants.to_vec().into_iter().filter(is_still_allowed) {
+    for grant in grants.all_grants().into_iter().filter(is_still_allowed) {
         let operation = if grant.resource == Resource::Produce {
             "produce to topic".to_owned()
         } else {
@@ -319,7 +319,7 @@ async fn warn_if_unseen(operator: &Client, subject: Revocation) {
     }
 }
 
-fn list(policy: &Policy, json: bool) -> Result<(), Failure> {
+fn print_policy(policy: &Policy, json: bool) -> Result<(), Failure> {
     if json {
         let clients: SortedMap<_, _> =
             policy.clients().map(|(name, grants)| (name.to_string(), grants)).collect();

@@ -114,7 +114,7 @@ pub async fn group(options: &GroupOptions) -> Result<(), Failure> {
         Action::Reset { selector, to, partition } => {
             let needed_partitions =
                 NeededPartitions { manager: &manager, topic: &selector.topic, only_partition: *partition };
-            needed_partitions.with_read_notice(reset(&manager, selector, *to, *partition)).await
+            needed_partitions.with_read_stall_notice(reset(&manager, selector, *to, *partition)).await
         }
         Action::Delete(selector) => delete(&selector.group_positions(&manager), selector).await,
     };
@@ -195,7 +195,7 @@ async fn describe(
 ) -> Result<(), Failure> {
     let fetch = fetch_group_description(manager, &selector.group, &selector.topic);
     let needed_partitions = NeededPartitions { manager, topic: &selector.topic, only_partition: None };
-    let GroupDescription { members, rows } = needed_partitions.with_read_notice(fetch).await?;
+    let GroupDescription { members, rows } = needed_partitions.with_read_stall_notice(fetch).await?;
     if rows.is_empty() {
         return Err(selector.unknown_group_failure());
     }

@@ -14,10 +14,10 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 use super::format::{LosslessRecord, Opaque};
-use super::stall::{NOTICE_DELAY, NeededPartitions};
+use super::stall::{NeededPartitions, STALL_NOTICE_DELAY};
 use crate::connection::ConnectionOptions;
 use crate::output::Failure;
-use crate::plural::{counted, counted_are};
+use crate::plural::{counted, counted_with_verb};
 
 /// Maximum number of lines that are sent but not acknowledged.
 const LINES_IN_FLIGHT_MAX: usize = 10_000;
@@ -168,7 +168,7 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
     let mut has_input_ended = false;
     let mut read_error = None;
     let mut has_seen_key = false;
-    // The sends have stalled if none completes for `NOTICE_DELAY`. That is reported once, until none is left in flight.
+    // The sends have stalled if none completes for `STALL_NOTICE_DELAY`. That is reported once, until none is left in flight.
     let mut last_progress_at = Instant::now();
     let mut has_reported_stall = false;
     loop {
@@ -176,10 +176,10 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
             biased;
             Some(join_result) = sends.join_next() => {
                 let outcome = join_result?;
-                tally.add(outcome.line_number, outcome.result.map_err(|failure| failure.to_string()));
+                tally.record_result(outcome.line_number, outcome.result.map_err(|failure| failure.to_string()));
                 last_progress_at = Instant::now();
             }
-            read_result = lines.next(), if !has_input_ended && sends.len() < LINES_IN_FLIGHT_MAX => {
+            read_result = lines.next_line(), if !has_input_ended && sends.len() < LINES_IN_FLIGHT_MAX => {
                 // A read error ends the input, too. It is reported after the sends in flight have completed.
                 let Ok(Some(line)) = read_result else {
                     has_input_ended = true;
@@ -188,7 +188,7 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
                 };
                 line_number += 1;
                 match options.parse_line(&line, partition_count) {
-                    Err(reason) => tally.add(line_number, Err(reason)),
+                    Err(reason) => tally.record_result(line_number, Err(reason)),
                     Ok(parsed_line) => {
                         if parsed_line.record.key.is_some() {
                             has_seen_key = true;
@@ -204,7 +204,7 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
                     }
                 }
             }
-            () = sleep_until(last_progress_at + NOTICE_DELAY), if !has_reported_stall && !sends.is_empty() => {
+            () = sleep_until(last_progress_at + STALL_NOTICE_DELAY), if !has_reported_stall && !sends.is_empty() => {
                 has_reported_stall = true;
                 eprintln!("waiting for {}", needed_partitions.describe_write_stall());
             }
@@ -246,7 +246,7 @@ impl Tally {
     fn print_summary(&self) {
         println!(
             "{} written, to {}",
-            counted_are(self.written_count, "record"),
+            counted_with_verb(self.written_count, "record"),
             counted(self.used_partitions.len(), "partition")
         );
     }
@@ -263,7 +263,7 @@ impl Tally {
     }
 
     /// Counts the result of a line, and prints it if it is a failure.
-    fn add(&mut self, line_number: u64, result: Result<Written, String>) {
+    fn record_result(&mut self, line_number: u64, result: Result<Written, String>) {
         match result {
             Ok(written) => {
                 self.written_count += 1;
@@ -286,7 +286,7 @@ struct LineReader<R> {
 
 impl<R: AsyncBufRead + Unpin> LineReader<R> {
     /// Returns the next line, without the newline at its end.
-    async fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
+    async fn next_line(&mut self) -> io::Result<Option<Vec<u8>>> {
         self.input.read_until(b'\n', &mut self.partial_line).await?;
         let mut line = core::mem::take(&mut self.partial_line);
         if line.is_empty() {
@@ -317,7 +317,7 @@ mod tests {
     async fn a_line_is_its_bytes_without_the_newline() {
         let mut lines = LineReader { input: &b"one\ncaf\xe9\nthree\r\n\nlast"[..], partial_line: Vec::new() };
         let mut all = Vec::new();
-        while let Some(line) = lines.next().await.unwrap() {
+        while let Some(line) = lines.next_line().await.unwrap() {
             all.push(line);
         }
         assert_eq!(all, [&b"one"[..], b"caf\xe9", b"three\r", b"", b"last"]);

@@ -13,7 +13,7 @@ use rivven_cluster::partition::metadata::Metadata;
 use super::format::print_losslessly;
 use crate::offline::DataDirOptions;
 use crate::output::Failure;
-use crate::plural::counted_are;
+use crate::plural::counted_with_verb;
 
 /// The `NUMBER` of segments that were quarantined individually. Quarantines of a whole store are numbered from 1.
 const SINGLE_SEGMENT_QUARANTINE: u64 = 0;
@@ -128,7 +128,7 @@ fn describe_log(log: &Log<()>) -> String {
     if next_offset < known_end {
         gaps += &describe_gap(next_offset, known_end);
     }
-    format!("{} left{gaps}", counted_are(intact_count, "record"))
+    format!("{} left{gaps}", counted_with_verb(intact_count, "record"))
 }
 
 fn print_records(store: &mut SalvagedStore, partition: PartitionId, log: &Log<()>) -> Result<(), Failure> {

@@ -11,21 +11,21 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 /// Time after which a command says what it waits for.
-pub const NOTICE_DELAY: Duration = Duration::from_millis(1250);
+pub const STALL_NOTICE_DELAY: Duration = Duration::from_millis(1250);
 /// Time after which a reading command probes the partition leaders. Most commands have ended by then.
 const PROBE_DELAY: Duration = Duration::from_millis(250);
 /// Time after which a leader that has not answered its probe counts as unresponsive.
-const PROBE_TIMEOUT: Duration = NOTICE_DELAY;
+const PROBE_TIMEOUT: Duration = STALL_NOTICE_DELAY;
 /// Time between two checks for a partition without a leader.
-const LEADER_CHECK_INTERVAL: Duration = NOTICE_DELAY;
+const LEADER_CHECK_INTERVAL: Duration = STALL_NOTICE_DELAY;
 
-/// Runs `work`. If it takes longer than [`NOTICE_DELAY`], prints once what it waits for.
+/// Runs `work`. If it takes longer than [`STALL_NOTICE_DELAY`], prints once what it waits for.
 pub async fn with_stall_notice<T>(
     work: impl Future<Output = T>,
     describe_stall: impl FnOnce() -> String,
 ) -> T {
     let detect_stall = async {
-        sleep(NOTICE_DELAY).await;
+        sleep(STALL_NOTICE_DELAY).await;
         describe_stall()
     };
     run_with_notice(work, detect_stall).await
@@ -80,7 +80,7 @@ impl NeededPartitions<'_> {
     ///
     /// A slow read is no sign of a stall, because it also waits for new records, and for whatever consumes the command's
     /// output. So this method probes the leaders once, and then watches the metadata.
-    pub async fn with_read_notice<T>(&self, read: impl Future<Output = T>) -> T {
+    pub async fn with_read_stall_notice<T>(&self, read: impl Future<Output = T>) -> T {
         let detect_stall = async {
             sleep(PROBE_DELAY).await;
             let unresponsive_leader = self.describe_unresponsive_leader().await;
@@ -99,7 +99,8 @@ impl NeededPartitions<'_> {
 
     fn describe_missing_leader(&self) -> Option<String> {
         let topic = self.topic;
-        let number = self.summaries().into_iter().find(|partition| partition.leader.is_none())?.number;
+        let number =
+            self.partition_summaries().into_iter().find(|partition| partition.leader.is_none())?.number;
         Some(format!(
             "partition {number} of topic {topic}, which has no leader; see `topic describe {topic}`"
         ))
@@ -108,8 +109,10 @@ impl NeededPartitions<'_> {
     /// Describes the first partition whose ISR is smaller than its `min_in_sync`.
     fn describe_missing_replicas(&self) -> Option<String> {
         let topic = self.topic;
-        let PartitionSummary { number, in_sync_count, min_in_sync, .. } =
-            self.summaries().into_iter().find(|partition| partition.in_sync_count < partition.min_in_sync)?;
+        let PartitionSummary { number, in_sync_count, min_in_sync, .. } = self
+            .partition_summaries()
+            .into_iter()
+            .find(|partition| partition.in_sync_count < partition.min_in_sync)?;
         Some(format!(
             "{min_in_sync} in-sync replicas of partition {number} of topic {topic}, which has {in_sync_count}; see `topic describe {topic}`"
         ))
@@ -118,7 +121,7 @@ impl NeededPartitions<'_> {
     /// Probes each leader, and describes one that does not answer in time.
     async fn describe_unresponsive_leader(&self) -> Option<String> {
         // Each leader is asked about its partition with the smallest ISR, which is the most likely to be unavailable.
-        let mut partitions = self.summaries();
+        let mut partitions = self.partition_summaries();
         partitions.sort_by_key(|partition| partition.in_sync_count);
         let mut partition_by_leader = BTreeMap::new();
         for partition in partitions {
@@ -149,7 +152,7 @@ impl NeededPartitions<'_> {
     }
 
     /// Returns the needed partitions in the order of their numbers, or none if the topic does not exist.
-    fn summaries(&self) -> Vec<PartitionSummary> {
+    fn partition_summaries(&self) -> Vec<PartitionSummary> {
         self.manager.with_metadata(|metadata| {
             let Some((_, topic)) = metadata.topic_named(self.topic) else { return Vec::new() };
             let mut summaries = Vec::new();

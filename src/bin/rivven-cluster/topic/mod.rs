@@ -146,7 +146,7 @@ const SUSPICIOUS_RETENTION_BYTES_MAX: u64 = 1024;
 
 impl RetentionOptions {
     /// Returns `base` with the limits that these options set.
-    fn applied_to(&self, base: Retention) -> Retention {
+    fn overriding(&self, base: Retention) -> Retention {
         Retention { bytes: self.keep_bytes.or(base.bytes), seconds: self.keep_seconds.or(base.seconds) }
     }
 
@@ -283,7 +283,7 @@ pub async fn topic(options: &Options) -> Result<(), Failure> {
                 replicas: *replicas,
                 min_in_sync: *min_in_sync,
                 recovery,
-                retention: retention.applied_to(Retention::default()),
+                retention: retention.overriding(Retention::default()),
                 ..NewTopic::new(name, *partitions)
             };
             create(&manager, new_topic, connection.timeout.unwrap_or(NODE_STARTUP_TIMEOUT)).await?;
@@ -298,7 +298,7 @@ pub async fn topic(options: &Options) -> Result<(), Failure> {
             let new_spec = TopicSpec {
                 replicas: replicas.unwrap_or(old_spec.replicas),
                 min_in_sync: min_in_sync.unwrap_or(old_spec.min_in_sync),
-                retention: retention.applied_to(base_retention),
+                retention: retention.overriding(base_retention),
                 ..old_spec.clone()
             };
             let sets_retention = retention.has_any_limit() || *keep_all;

@@ -151,7 +151,7 @@ impl Comparison {
         let encode_if_small = self.may_encode(cx, ReportedSize::Small);
         let encode_if_size_unknown = self.may_encode(cx, ReportedSize::Unknown);
         HashOptions {
-            version: cx.cluster_state.version(),
+            version: cx.cluster_state.active_version(),
             feature_level: cx.metadata().feature_level(),
             bytes_max: compared_state_bytes_max(),
             encode_if_small,
@@ -269,7 +269,7 @@ impl Comparison {
             supports: own_versions,
             leader,
             leader_supports: leader_versions,
-            version: cx.cluster_state.version(),
+            version: cx.cluster_state.active_version(),
             after: last_matching_index,
             until: differing_index,
         };

@@ -19,7 +19,7 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::application::state_machine::{Encoding, VerifierReport, hash_of_histogram};
+use crate::application::state_machine::{Encoding, VerifierReport, hash_byte_histogram};
 use crate::base::features::{CONTENT_HASH, HASH_ENCODING};
 
 /// Position of the two bits that name the encoding, from feature level [`HASH_ENCODING`] on.
@@ -46,7 +46,7 @@ pub(in crate::node) fn compute(
     if feature_level >= CONTENT_HASH {
         // Only a custom encoding brings its own hash. For the others, the frequencies of the byte values ignore order.
         let order_independent_hash =
-            verified.content_hash.unwrap_or_else(|| hash_of_histogram(encoded_state));
+            verified.content_hash.unwrap_or_else(|| hash_byte_histogram(encoded_state));
         let content_hash = order_independent_hash ^ rows_hash;
         hash = (hash & !CONTENT_MASK) | (content_hash & CONTENT_MASK);
     }

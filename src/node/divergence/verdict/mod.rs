@@ -150,7 +150,7 @@ impl Verdict {
         if leader != cx.config.id {
             round.hashes.entry(leader).or_insert(hashes);
         }
-        self.decide(cx, index);
+        self.decide_if_outvoted(cx, index);
     }
 
     /// Records the hashes of a member, which may be this node.
@@ -164,7 +164,7 @@ impl Verdict {
         let Some(round) = self.rounds.get_mut(&index) else { return };
         let previous_hashes = round.hashes.insert(node, hashes);
         if previous_hashes != Some(hashes) {
-            self.decide(cx, index);
+            self.decide_if_outvoted(cx, index);
         }
     }
 
@@ -183,7 +183,7 @@ impl Verdict {
     }
 
     /// Decides whether this node is outvoted, if a quorum agrees in the round at `index`. Starts polling if the round is disputed.
-    fn decide(&mut self, cx: &Context, index: LogIndex) {
+    fn decide_if_outvoted(&mut self, cx: &Context, index: LogIndex) {
         let round = &self.rounds[&index];
         if index < self.decided_index {
             return;
@@ -199,7 +199,7 @@ impl Verdict {
             if !round.agree(own_hashes, peer_hashes) {
                 return false;
             }
-            let are_states_comparable = round.compare_states(own_hashes, peer_hashes).is_some();
+            let are_states_comparable = round.are_states_equal(own_hashes, peer_hashes).is_some();
             index == self.decided_index || are_states_comparable
         };
         if round.has_quorum_against(own_hashes, membership) {
@@ -212,7 +212,7 @@ impl Verdict {
     }
 
     fn send_poll(&self, cx: &mut Context, to: NodeId, kind: PollKind) {
-        if to == cx.config.id || !cx.can_send() || cx.links.has_lost_connection_to(to) {
+        if to == cx.config.id || !cx.can_send_without_delay() || cx.links.has_lost_connection_to(to) {
             return;
         }
         let mut hashes = Vec::new();
@@ -234,21 +234,21 @@ impl Verdict {
 impl Round {
     /// Returns whether the hashes of two nodes are comparable and equal.
     fn agree(&self, first: &Hashes, second: &Hashes) -> bool {
-        self.compare(first, second) == Some(true)
+        self.are_hashes_equal(first, second) == Some(true)
     }
 
     /// Returns whether the hashes of two nodes are comparable and differ.
     fn disagree(&self, first: &Hashes, second: &Hashes) -> bool {
-        self.compare(first, second) == Some(false)
+        self.are_hashes_equal(first, second) == Some(false)
     }
 
     /// Returns whether all comparable hashes of two nodes are equal, or `None` if none is comparable.
-    fn compare(&self, first: &Hashes, second: &Hashes) -> Option<bool> {
+    fn are_hashes_equal(&self, first: &Hashes, second: &Hashes) -> Option<bool> {
         let same_answers = match (first.answers, second.answers) {
             (Some(first_hash), Some(second_hash)) => Some(first_hash == second_hash),
             (None, _) | (_, None) => None,
         };
-        match (same_answers, self.compare_states(first, second)) {
+        match (same_answers, self.are_states_equal(first, second)) {
             (Some(same_answers), Some(same_state)) => Some(same_answers && same_state),
             (Some(is_same), None) | (None, Some(is_same)) => Some(is_same),
             (None, None) => None,
@@ -256,7 +256,7 @@ impl Round {
     }
 
     /// Returns whether two states are equal, or `None` if their hashes are missing or not comparable.
-    fn compare_states(&self, first: &Hashes, second: &Hashes) -> Option<bool> {
+    fn are_states_equal(&self, first: &Hashes, second: &Hashes) -> Option<bool> {
         state_hash::has_same_content(first.state?, second.state?, self.feature_level)
     }
 

@@ -54,9 +54,9 @@ fn no_message_is_sent_before_boot_number_is_durable() {
 #[test]
 fn a_message_waits_for_its_own_batch_and_not_for_the_one_before() {
     let mut gate = open_gate();
-    assert_eq!(gate.persist(persist(1, 2)), None);
+    assert_eq!(gate.add_ready(persist(1, 2)), None);
     let first = gate.take_due_batch().unwrap();
-    assert_eq!(gate.persist(persist(2, 3)), None);
+    assert_eq!(gate.add_ready(persist(2, 3)), None);
     assert_eq!(gate.take_due_batch(), None, "one batch is in flight at a time");
     assert_eq!(gate.pass_or_hold(outbound(2), Some(number(2))), None);
     assert_eq!(gate.confirm_written(first.id).outbound_messages, []);
@@ -68,7 +68,7 @@ fn a_message_waits_for_its_own_batch_and_not_for_the_one_before() {
 fn message_depending_on_commit_index_forces_a_write() {
     let mut gate = open_gate();
     assert_eq!(gate.pass_or_hold_for_commit(outbound(2)), Some(outbound(2)));
-    assert_eq!(gate.persist(lazy(1, 5)), Some(number(1)));
+    assert_eq!(gate.add_ready(lazy(1, 5)), Some(number(1)));
     assert_eq!(gate.take_due_batch(), None, "nothing needs it");
     assert_eq!(gate.pass_or_hold_for_commit(outbound(2)), None);
     let batch = gate.take_due_batch().unwrap();
@@ -80,21 +80,21 @@ fn message_depending_on_commit_index_forces_a_write() {
 #[test]
 fn a_ready_that_writes_nothing_waits_for_those_before_it() {
     let mut gate = open_gate();
-    gate.persist(persist(1, 2));
+    gate.add_ready(persist(1, 2));
     let batch = gate.take_due_batch().unwrap();
     let empty = Persist { number: number(2), ..Persist::default() };
-    assert_eq!(gate.persist(empty), None);
+    assert_eq!(gate.add_ready(empty), None);
     assert_eq!(gate.pass_or_hold(outbound(2), Some(number(2))), None, "the ack of a repeated append");
     let released = gate.confirm_written(batch.id);
-    assert_eq!((released.ready, released.outbound_messages), (Some(number(2)), vec![outbound(2)]));
+    assert_eq!((released.ready_number, released.outbound_messages), (Some(number(2)), vec![outbound(2)]));
 }
 
 #[test]
 fn commit_index_alone_is_deferred_to_next_write() {
     let mut gate = open_gate();
-    assert_eq!(gate.persist(lazy(1, 5)), Some(number(1)));
+    assert_eq!(gate.add_ready(lazy(1, 5)), Some(number(1)));
     assert_eq!(gate.take_due_batch(), None);
-    gate.persist(persist(2, 6));
+    gate.add_ready(persist(2, 6));
     let batch = gate.take_due_batch().unwrap();
     assert_eq!(batch.hard_state.unwrap().commit, LogIndex::new(5));
 }
@@ -102,22 +102,22 @@ fn commit_index_alone_is_deferred_to_next_write() {
 #[test]
 fn writes_arriving_during_a_write_are_coalesced_into_one_batch() {
     let mut gate = open_gate();
-    gate.persist(persist(1, 2));
+    gate.add_ready(persist(1, 2));
     let first = gate.take_due_batch().unwrap();
-    gate.persist(persist(2, 3));
-    gate.persist(persist(3, 4));
+    gate.add_ready(persist(2, 3));
+    gate.add_ready(persist(3, 4));
     gate.confirm_written(first.id);
     let second = gate.take_due_batch().unwrap();
     assert_eq!(second.entries.iter().map(|entry| entry.at.index.value()).collect::<Vec<_>>(), [3, 4]);
-    assert_eq!(gate.confirm_written(second.id).ready, Some(number(3)));
+    assert_eq!(gate.confirm_written(second.id).ready_number, Some(number(3)));
 }
 
 #[test]
 fn conflicting_entries_truncate_the_open_batch() {
     let mut gate = open_gate();
-    gate.persist(persist(1, 2));
-    gate.persist(persist(2, 3));
-    gate.persist(persist(3, 2));
+    gate.add_ready(persist(1, 2));
+    gate.add_ready(persist(2, 3));
+    gate.add_ready(persist(3, 2));
     let batch = gate.take_due_batch().unwrap();
     assert_eq!(batch.entries.iter().map(|entry| entry.at.index.value()).collect::<Vec<_>>(), [2]);
 }
@@ -133,7 +133,7 @@ fn held_acknowledgments_are_coalesced_into_the_last() {
         OutboundMessage { to: Peer::Node(to), message }
     };
     let mut gate = open_gate();
-    gate.persist(persist(1, 2));
+    gate.add_ready(persist(1, 2));
     let batch = gate.take_due_batch().unwrap();
     let sent = [accepted(2, 2, 3), outbound(2), accepted(2, 2, 4), accepted(3, 3, 2), accepted(3, 3, 5)];
     for message in sent {
@@ -146,9 +146,9 @@ fn held_acknowledgments_are_coalesced_into_the_last() {
 #[test]
 fn held_messages_are_released_in_order() {
     let mut gate = open_gate();
-    gate.persist(persist(1, 2));
+    gate.add_ready(persist(1, 2));
     let first = gate.take_due_batch().unwrap();
-    gate.persist(persist(2, 3));
+    gate.add_ready(persist(2, 3));
     gate.pass_or_hold(outbound(2), Some(number(2)));
     // It could leave with the first batch, but not ahead of what was said before it.
     gate.pass_or_hold(outbound(3), Some(number(1)));

@@ -69,12 +69,12 @@ impl Fixture {
         let count = to_u64(self.readies.len());
         match operation {
             Operation::Persist => {
-                assert_eq!(self.gate.persist(persist(count + 1, count + 2)), None);
+                assert_eq!(self.gate.add_ready(persist(count + 1, count + 2)), None);
                 self.readies.push(Some(self.last_taken.next()));
             }
             Operation::Lazy => {
                 self.readies.push(None);
-                let was_released = self.gate.persist(lazy(count + 1, count + 1)).is_some();
+                let was_released = self.gate.add_ready(lazy(count + 1, count + 1)).is_some();
                 assert!(!was_released || self.readies.iter().flatten().all(|it| self.durable >= Some(*it)));
                 self.released = if was_released { self.readies.len() } else { self.released };
             }
@@ -90,7 +90,7 @@ impl Fixture {
                 let Some(id) = self.in_flight.take() else { return };
                 let released = self.gate.confirm_written(id);
                 self.durable = Some(id);
-                if let Some(ready) = released.ready {
+                if let Some(ready) = released.ready_number {
                     let named = |known: &usize| number(to_u64(*known)) == ready;
                     let released = (1..=self.readies.len()).find(named).unwrap();
                     assert!(released > self.released, "what is durable is said once, and in order");

@@ -123,12 +123,12 @@ impl Readiness {
             // The peer echoes the send time. A time in the future is not believed.
             let sent_micros = probe.sent_micros.min(as_micros(cx.now));
             let probed_at = Instant::ORIGIN + Duration::from_micros(sent_micros);
-            self.set_target(cx, commit, probed_at);
+            self.maybe_set_target(cx, commit, probed_at);
         }
     }
 
     /// Begins to wait for the leader's commit index, which is `None` if the leader has not committed in its term yet.
-    fn set_target(&mut self, cx: &Context, commit_index: Option<LogIndex>, probed_at: Instant) {
+    fn maybe_set_target(&mut self, cx: &Context, commit_index: Option<LogIndex>, probed_at: Instant) {
         // The commit index of a busy leader keeps moving, so the earlier target stays while it can be reached in time.
         let has_pending_target =
             self.target.is_some_and(|earlier_target| cx.now < earlier_target.probed_at + lag_max(cx));
@@ -236,8 +236,8 @@ impl Readiness {
         if cx.config.partitioning.is_none() {
             return Ok(());
         }
-        check_replicas(cx, is_store_full)?;
-        let mut former_members = predecessors().chain(removed_members_to_replace(cx));
+        check_replicas_in_sync(cx, is_store_full)?;
+        let mut former_members = predecessors().chain(awaited_removed_members(cx));
         match former_members.find(|former_member| has_replicas_to_move(cx, *former_member, own_id)) {
             Some(former_member) => {
                 Err(blocking_reason(cx, is_store_full).unwrap_or(NotReady::TakingOver(former_member)))
@@ -293,7 +293,7 @@ impl Part for Readiness {
         let Some(leader) = cx.leader() else { return };
         self.next_probe_at = cx.now + cx.config.timing.heartbeat_interval;
         if leader == cx.config.id {
-            self.set_target(cx, commit_index_if_leader(cx), cx.now);
+            self.maybe_set_target(cx, commit_index_if_leader(cx), cx.now);
         } else {
             send_probe(cx, leader);
         }
@@ -306,7 +306,7 @@ impl Part for Readiness {
 }
 
 /// Checks that this node is in sync for its partitions that have a leader.
-fn check_replicas(cx: &Context, is_store_full: bool) -> Result<(), NotReady> {
+fn check_replicas_in_sync(cx: &Context, is_store_full: bool) -> Result<(), NotReady> {
     let own_id = cx.config.id;
     let metadata = cx.metadata();
     // Until this process has registered with the controller, the ISRs describe the node's previous process.
@@ -330,7 +330,7 @@ fn check_replicas(cx: &Context, is_store_full: bool) -> Result<(), NotReady> {
 ///
 /// Nothing records which node replaces a member that an operator has removed. One unready node is enough to show that
 /// replicas are missing, so only the one with the highest ID waits. The others remain available to a load balancer.
-fn removed_members_to_replace(cx: &Context) -> impl Iterator<Item = NodeId> {
+fn awaited_removed_members(cx: &Context) -> impl Iterator<Item = NodeId> {
     let membership = cx.membership();
     let is_responsible = membership.is_some_and(|membership| has_highest_eligible_id(cx, membership));
     let is_removed =

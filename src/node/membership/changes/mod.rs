@@ -40,7 +40,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use self::enrolling::{has_last_copy, has_open_enrollment, retirement_delay, review_enrollment};
+use self::enrolling::{has_last_in_sync_replica, has_open_enrollment, retirement_delay, review_enrollment};
 use crate::base::id::{LogIndex, NodeId, PeerName, RequestId, Token};
 use crate::base::primitives::to_usize;
 use crate::base::sorted_map::SortedMap;
@@ -245,7 +245,8 @@ impl MemberTracker {
         let membership = cx.membership()?;
         let failed_voter = self.failed_voter(cx, membership)?;
         let standby = self.promotable_learner(cx, ListedRole::Standby)?;
-        let must_stay_member = membership.is_voter(failed_voter) && has_last_copy(cx, failed_voter);
+        let must_stay_member =
+            membership.is_voter(failed_voter) && has_last_in_sync_replica(cx, failed_voter);
         let removal_or_demotion =
             if must_stay_member { Step::Demote(failed_voter) } else { Step::Remove(failed_voter) };
         let change = Change::Steps(vec![Step::Promote(standby), removal_or_demotion]);
@@ -307,7 +308,7 @@ impl MemberTracker {
                 format!("node-{node} is revoked; use another ID, or run `access reinstate node-{node}`");
             return cx.reject_request(request_id, Rejection::Denied(reason));
         }
-        if cx.may_be_assigned_in_lost_log(node)
+        if cx.is_id_possibly_from_lost_log(node)
             && let Some(last_assigned_id) =
                 cx.cluster_state.forced_recovery().and_then(|recovery| recovery.last_assigned)
         {
@@ -380,7 +381,7 @@ impl MemberTracker {
         if !cx.is_leader() {
             return Err(cx.not_leader_rejection());
         }
-        if proposals.in_flight() >= cx.config.limits.proposals_max {
+        if proposals.in_flight_count() >= cx.config.limits.proposals_max {
             return Err(Rejection::Busy);
         }
         let next_membership = raft.check_change(change)?;
@@ -458,7 +459,7 @@ impl MemberTracker {
             return reply_handed_over(cx, request_id);
         }
         let successor = match requested_successor {
-            Some(node) => self.checked_successor(cx, node),
+            Some(node) => self.validate_successor(cx, node),
             None => self.best_successor(cx),
         };
         let Some(successor) = successor else {
@@ -470,7 +471,7 @@ impl MemberTracker {
     }
 
     /// Returns the node if it is an active voter that may take over the leadership.
-    fn checked_successor(&self, cx: &Context, node: NodeId) -> Option<NodeId> {
+    fn validate_successor(&self, cx: &Context, node: NodeId) -> Option<NodeId> {
         let membership = cx.membership()?;
         if !is_eligible_to_lead(cx, node) {
             return None;
@@ -639,7 +640,7 @@ impl MemberTracker {
         if cx.now < last_message_at + retirement_delay() {
             return None;
         }
-        let removal_or_demotion = if !has_last_copy(cx, predecessor) {
+        let removal_or_demotion = if !has_last_in_sync_replica(cx, predecessor) {
             Step::Remove(predecessor)
         } else if membership.is_voter(predecessor) {
             Step::Demote(predecessor)
@@ -737,7 +738,8 @@ fn successor_rank(cx: &Context, progress: &Progress) -> SuccessorRank {
 /// Checks that a node is listed with this role, and has *claimed* its listing: it has announced itself with its disk token.
 fn is_listed_as(cx: &Context, node: NodeId, role: ListedRole) -> bool {
     let votes = role == ListedRole::Voter;
-    cx.listing_of(node).is_some_and(|listing| listing.votes == votes && listing.claimed_by().is_some())
+    cx.listing_of(node)
+        .is_some_and(|listing| listing.votes == votes && listing.claimed_disk_token().is_some())
 }
 
 fn is_suspended(cx: &Context, node: NodeId) -> bool {
@@ -769,8 +771,10 @@ pub(in crate::node) fn suspend(cx: &mut Context, node: NodeId, address: PeerName
 /// Sends the leader's address to members that an operator has added and that have not announced themselves yet.
 fn invite_joiners(cx: &mut Context) {
     let listings = cx.cluster_state.directory().iter();
-    let unannounced_nodes: Vec<NodeId> =
-        listings.filter(|(_, listing)| listing.claimed_by().is_none()).map(|(node, _)| node).collect();
+    let unannounced_nodes: Vec<NodeId> = listings
+        .filter(|(_, listing)| listing.claimed_disk_token().is_none())
+        .map(|(node, _)| node)
+        .collect();
     for recipient in unannounced_nodes {
         cx.send_address(recipient, cx.config.id, cx.config.address.clone());
     }
@@ -812,11 +816,11 @@ fn append_listing(cx: &mut Context, node: NodeId, listing: Listing) -> Result<()
 
 /// Returns the listing of a node that announces itself. It equals the announcement, except that operators decide
 /// whether a member votes.
-pub(super) fn listing_to_record(cx: &Context, node: NodeId, announced_listing: &Listing) -> Listing {
+pub(super) fn effective_listing(cx: &Context, node: NodeId, announced_listing: &Listing) -> Listing {
     let membership = cx.membership();
     let votes = match cx.listing_of(node) {
         // An operator has added the node before it announced itself. It votes only if both agree.
-        Some(listing) if listing.claimed_by().is_none() => listing.votes && announced_listing.votes,
+        Some(listing) if listing.claimed_disk_token().is_none() => listing.votes && announced_listing.votes,
         Some(listing) if cx.is_member(node) || is_suspended(cx, node) => listing.votes,
         // An initial member that was demoted before it was ever listed.
         None if membership.is_some_and(|membership| membership.learners().contains(&node)) => false,
@@ -832,7 +836,7 @@ fn reply_handed_over(cx: &mut Context, request_id: RequestId) {
 
 /// Checks that the state of a voter has not diverged, and that no unapplied entry takes its vote away.
 fn is_eligible_to_lead(cx: &Context, node: NodeId) -> bool {
-    !cx.has_diverged(node) && !cx.raft.as_ref().is_some_and(|raft| raft.is_losing_vote(node))
+    !cx.has_diverged(node) && !cx.raft.as_ref().is_some_and(|raft| raft.has_pending_vote_loss(node))
 }
 
 #[cfg(test)]

@@ -117,7 +117,7 @@ fn a_member_with_a_damaged_disk_is_suspended_once_it_confirms_the_damage() {
 fn snapshot_holds_membership_as_of_its_index() {
     let mut node = leader();
     catch_up(&mut node);
-    node.core.state.snapshots.is_wanted = true;
+    node.core.parts.snapshots.is_wanted = true;
     node.core_mut().begin_snapshot_if_due();
     while node.poll().is_some() {}
     let state = node.take_snapshot_job().unwrap().write();
@@ -146,9 +146,9 @@ fn a_learner_that_lags_is_not_promoted_and_one_that_has_caught_up_is() {
     catch_up(&mut node);
     let promote = vec![Step::Promote(id(7))];
     assert_eq!(
-        node.core.state.member_tracker.check_change(
+        node.core.parts.member_tracker.check_change(
             &node.core.cx,
-            &node.core.state.proposals,
+            &node.core.parts.proposals,
             &Change::Steps(promote)
         ),
         Err(Rejection::NotCaughtUp(id(7)))
@@ -160,7 +160,7 @@ fn a_learner_that_lags_is_not_promoted_and_one_that_has_caught_up_is() {
     settle(&mut node);
     review(&mut node);
     catch_up(&mut node);
-    assert!(node.membership().unwrap().voters().contains(&id(7)), "{:?}", node.core.state.member_tracker);
+    assert!(node.membership().unwrap().voters().contains(&id(7)), "{:?}", node.core.parts.member_tracker);
 }
 
 #[test]
@@ -469,8 +469,8 @@ fn leadership_is_not_transferred_to_a_voter_that_is_losing_its_vote() {
 fn leader_without_a_successor_stays_unless_it_is_the_only_voter() {
     let mut node = leader();
     catch_up(&mut node);
-    node.core.cx.record_fetch(id(2));
-    node.core.state.member_tracker.hand_over_or_step_down(&mut node.core.cx);
+    node.core.cx.record_state_request(id(2));
+    node.core.parts.member_tracker.hand_over_or_step_down(&mut node.core.cx);
     assert_eq!(successors(&settle(&mut node)), []);
     assert!(node.core.cx.is_leader());
 }
@@ -480,9 +480,9 @@ fn leader_never_retires_itself() {
     let mut node = leader_of_three();
     node.core.cx.now = Instant::ORIGIN + retirement_delay() * 2;
     for member in [2, 3] {
-        node.core.state.member_tracker.record_message(&node.core.cx, id(member));
+        node.core.parts.member_tracker.record_message(&node.core.cx, id(member));
     }
-    assert_eq!(node.core.state.member_tracker.plan_retirement_of(&node.core.cx, id(1), id(3)), None);
+    assert_eq!(node.core.parts.member_tracker.plan_retirement_of(&node.core.cx, id(1), id(3)), None);
 }
 
 #[test]
@@ -491,9 +491,9 @@ fn added_learner_is_not_promoted_before_it_has_announced_itself() {
     catch_up(&mut node);
     let request = RequestId::new(1);
     let address = listing(7, 5).address;
-    node.core.state.member_tracker.add_member(
+    node.core.parts.member_tracker.add_member(
         &mut node.core.cx,
-        &node.core.state.proposals,
+        &node.core.parts.proposals,
         request,
         id(7),
         address,
@@ -509,7 +509,7 @@ fn added_learner_is_not_promoted_before_it_has_announced_itself() {
 #[test]
 fn suspension_waits_while_a_voter_of_the_quorum_fetches_its_state() {
     let mut node = leader_of_three();
-    node.core.cx.record_fetch(id(2));
+    node.core.cx.record_state_request(id(2));
     let outputs = announce(&mut node, 3, says(3, 5, Life::Damaged, None));
     assert_eq!(notices(&outputs), [Notice::Noted { begins: None }]);
 }
@@ -575,7 +575,7 @@ fn demotion_outlasts_a_suspension_from_level_6() {
         catch_up(&mut node);
         suspend_third(&mut node);
         assert_eq!(
-            listing_to_record(&node.core.cx, id(3), &listing(3, 5)),
+            effective_listing(&node.core.cx, id(3), &listing(3, 5)),
             Listing { votes, ..listing(3, 5) }
         );
     }

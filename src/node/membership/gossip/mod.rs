@@ -54,7 +54,7 @@ impl GossipState {
     /// Handles a new time of the wall clock.
     pub(in crate::node) fn on_wall_clock(&mut self, cx: &mut Context, wall_clock: WallSeconds) {
         self.wall_clock = Some(wall_clock);
-        self.handle(cx, swim::Input::WallClock(wall_clock));
+        self.handle_swim_input(cx, swim::Input::WallClock(wall_clock));
         self.start_if_ready(cx);
     }
 
@@ -92,7 +92,7 @@ impl GossipState {
     }
 
     /// Passes an input to SWIM, if the node gossips.
-    pub(in crate::node) fn handle(&mut self, cx: &mut Context, input: swim::Input) {
+    pub(in crate::node) fn handle_swim_input(&mut self, cx: &mut Context, input: swim::Input) {
         if let swim::Input::Resolved { name, addresses } = &input
             && let Some(address) = self.own_address.on_resolved(cx, name, addresses)
         {
@@ -105,7 +105,7 @@ impl GossipState {
     }
 
     /// Sends the address at which this node gossips to a connected node, unless gossip considers that node alive.
-    pub(in crate::node) fn introduce_to(&self, cx: &mut Context, node: NodeId) {
+    pub(in crate::node) fn send_address_to(&self, cx: &mut Context, node: NodeId) {
         let Some(swim) = cx.swim.as_deref() else { return };
         let address = swim.record().address;
         let is_live = swim.member(node).is_some_and(|member| member.state.is_live());
@@ -146,7 +146,7 @@ impl Part for GossipState {
             self.next_introduction_at =
                 cx.config.gossip.as_ref().map(|gossip| cx.now + gossip.timing.heal_interval);
             for node in cx.links.connected_nodes() {
-                self.introduce_to(cx, node);
+                self.send_address_to(cx, node);
             }
         }
     }
@@ -155,7 +155,7 @@ impl Part for GossipState {
     fn handle_leave(&mut self, cx: &mut Context) {
         self.is_leaving = true;
         self.own_address.stop_search();
-        self.handle(cx, swim::Input::Leave);
+        self.handle_swim_input(cx, swim::Input::Leave);
     }
 }
 

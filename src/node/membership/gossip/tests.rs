@@ -282,7 +282,7 @@ fn only_the_survivor_of_a_recovery_ignores_its_seeds() {
     for (survivor, uses_seeds) in [(1, false), (2, true)] {
         let mut node = start(tests::formed_at(6));
         let state = &mut node.core.cx.cluster_state;
-        let entry = ControlEntry::BeginLineage(ClusterId::new(4)).seal(state.time());
+        let entry = ControlEntry::BeginLineage(ClusterId::new(4)).encode_at(state.time());
         state.apply(BIRTH, &entry, |_| bytes::Bytes::new());
         let succession = RecoveryOptions {
             origin: Origin::Recovery,

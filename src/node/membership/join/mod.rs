@@ -33,7 +33,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::changes::{MemberTracker, listing_to_record};
+use super::changes::{MemberTracker, effective_listing};
 use crate::base::id::{LogIndex, NodeId, PeerName, Token};
 use crate::base::machine::Machine;
 use crate::base::sorted_map::SortedMap;
@@ -50,7 +50,7 @@ use crate::raft::{self, Change, ChangeError, Raft, SoftState, Step};
 use crate::swim;
 
 /// Number of members that are dialled at a time to find the cluster.
-const DIALS_AT_ONCE: usize = 3;
+const DIALS_PER_ANNOUNCEMENT: usize = 3;
 /// Interval between announcements, as a multiple of the longest election timeout.
 const ANNOUNCEMENT_INTERVAL_ELECTION_TIMEOUTS: u32 = 2;
 
@@ -293,13 +293,13 @@ impl JoinState {
         let is_live_peer = |member: &swim::Member| member.state.is_live() && member.record.id != cx.config.id;
         let live_peers: Vec<NodeId> =
             swim.members().filter(is_live_peer).map(|member| member.record.id).collect();
-        for dial_number in 0..live_peers.len().min(DIALS_AT_ONCE) {
+        for dial_number in 0..live_peers.len().min(DIALS_PER_ANNOUNCEMENT) {
             let node = live_peers[(self.dialled_count + dial_number) % live_peers.len()];
             if let Some(address) = cx.gossiped_address(node) {
                 cx.add_temporary_peer(node, &address);
             }
         }
-        self.dialled_count += DIALS_AT_ONCE;
+        self.dialled_count += DIALS_PER_ANNOUNCEMENT;
     }
 }
 
@@ -309,8 +309,8 @@ impl Part for JoinState {
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
-        let has_any_peer_expired = cx.links.expire(cx.now);
-        let has_redialled = cx.links.redial(cx.now, &mut cx.outputs);
+        let has_any_peer_expired = cx.links.remove_expired(cx.now);
+        let has_redialled = cx.links.redial_misdirected(cx.now, &mut cx.outputs);
         if has_any_peer_expired || has_redialled {
             cx.update_links();
         }
@@ -418,14 +418,14 @@ pub(in crate::node) fn next_join_step(
         return JoinStep::Nothing;
     }
     let Some(raft) = &cx.raft else { return JoinStep::Nothing };
-    let listing = listing_to_record(cx, from, announced_listing);
+    let listing = effective_listing(cx, from, announced_listing);
     if !raft.membership().contains(from) {
         return join_step_for_non_member(cx, raft, from, listing, log_state, compatibility);
     }
     let recorded_listing = cx.listing_of(from);
     // `None` accepts any disk: an operator has added the node, which has not announced itself yet.
     let expected_token = match recorded_listing {
-        Some(recorded) => recorded.claimed_by(),
+        Some(recorded) => recorded.claimed_disk_token(),
         // An initial member that is not listed yet has the default token.
         None => Some(Token::default()),
     };

@@ -146,7 +146,7 @@ impl Leadership {
         let is_on_probation = cx.now < self.probation.until && !cx.is_leader();
         let may_report_reach = !(is_on_probation && self.probation.was_cut_off);
         let has_priority = self.has_priority();
-        self.reach.review(cx, has_priority, may_report_reach);
+        self.reach.measure_and_report(cx, has_priority, may_report_reach);
         // `measured_fitness` has no priority, so only the last branch reports one.
         let own_fitness = if is_on_probation {
             Fitness { delay_min: self.probation.resignation_delay, ..measured_fitness }
@@ -179,7 +179,7 @@ impl Leadership {
         self.should_defer = is_unfit || other_voter_ids.iter().any(outranks_this_node);
         for node in other_voter_ids {
             let is_recipient = self.has_priority() || Some(node) == leader;
-            if is_recipient && cx.can_send() && !cx.links.has_lost_connection_to(node) {
+            if is_recipient && cx.can_send_without_delay() && !cx.links.has_lost_connection_to(node) {
                 cx.send_to(node, PeerMessage::Fitness(own_fitness));
             }
         }

@@ -54,7 +54,12 @@ impl Reach {
     ///
     /// A leader with an unreached member reports to the voters that it reaches. A follower responds to that report if it
     /// `may_report_reach`. `has_priority` says whether this node has a leadership priority.
-    pub(super) fn review(&mut self, cx: &mut Context, has_priority: bool, may_report_reach: bool) {
+    pub(super) fn measure_and_report(
+        &mut self,
+        cx: &mut Context,
+        has_priority: bool,
+        may_report_reach: bool,
+    ) {
         self.last_response_at.retain(|_, responded_at| cx.now < *responded_at + measurement_ttl(cx));
         self.reports.retain(|_, report| cx.now < report.received_at + measurement_ttl(cx));
         self.unreached.clear();
@@ -70,10 +75,10 @@ impl Reach {
             cx.leadership_start.is_some_and(|start| start.at + measurement_ttl(cx) <= cx.now);
         let should_measure =
             if cx.is_leader() { has_led_for_one_ttl } else { has_priority || requesting_leader.is_some() };
-        if !should_measure || !is_voter || !cx.can_send() {
+        if !should_measure || !is_voter || !cx.can_send_without_delay() {
             return;
         }
-        self.measure(cx);
+        self.update_unreached_and_probe(cx);
         let recipients: Vec<NodeId> = if cx.is_leader() && !self.unreached.is_empty() {
             other_voters(cx).into_iter().filter(|voter| !self.unreached.contains(voter)).collect()
         } else if let Some(leader) = requesting_leader {
@@ -105,7 +110,7 @@ impl Reach {
     }
 
     /// Fills `unreached`, and probes the members without a recent response. A follower skips its leader, which Raft monitors.
-    fn measure(&mut self, cx: &mut Context) {
+    fn update_unreached_and_probe(&mut self, cx: &mut Context) {
         // The interval is the shortest election timeout.
         let probe_interval = cx.config.timing.election_timeout.start;
         let members: Vec<NodeId> = cx.other_members().filter(|node| Some(*node) != cx.leader()).collect();

@@ -132,13 +132,13 @@ fn fit_leader_does_not_yield_to_an_outdated_report() {
     let [leader, preferred, _] = roles(&cluster);
     set_priority(&mut cluster, preferred, 9);
     let reviews = |cluster: &Cluster<KeyValue>| {
-        cluster.nodes[&leader].core.state.leadership.outranked_reviews_by_rival.values().sum::<u32>()
+        cluster.nodes[&leader].core.parts.leadership.outranked_reviews_by_rival.values().sum::<u32>()
     };
     while reviews(&cluster) < REVIEWS_IF_FIT - 2 {
         cluster.pass(SECOND / 100);
     }
     let silent = cluster.nodes.get_mut(&preferred).unwrap();
-    silent.core.state.leadership.next_review_at = silent.core.cx.now + 60 * SECOND;
+    silent.core.parts.leadership.next_review_at = silent.core.cx.now + 60 * SECOND;
     cluster.pass(10 * SECOND);
     assert_eq!(resignations(&cluster), 0);
 }

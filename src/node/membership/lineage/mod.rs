@@ -40,7 +40,7 @@ use crate::node::{Peer, Problem};
 use crate::raft;
 
 /// Time for which a node counts as foreign after its last greeting.
-pub(super) const FOREIGN_TTL: Duration = Duration::from_secs(10);
+pub(super) const FOREIGN_NODE_TTL: Duration = Duration::from_secs(10);
 /// Maximum number of foreign nodes that are remembered. Further ones are ignored.
 pub(super) const FOREIGN_NODES_MAX: usize = 64;
 
@@ -82,7 +82,7 @@ pub(in crate::node) enum GreetingOutcome {
     /// The sender has a later generation of this cluster.
     LaterGeneration {
         /// The address that this node has dialed, if the greeting is the response from there.
-        answered_at: Option<PeerName>,
+        responder_address: Option<PeerName>,
     },
     /// A cluster with another cluster ID and the same initial voters, which was never recovered, counts this node as a member.
     ClaimedByOtherCluster,
@@ -100,7 +100,7 @@ enum Relation {
 impl Lineages {
     /// Greets the node at a link that has come up, as soon as this node can send.
     pub(in crate::node) fn on_connected(&mut self, cx: &mut Context, address: &PeerName) {
-        if !cx.can_send() {
+        if !cx.can_send_without_delay() {
             // The greeting below is dropped, so it must be repeated as soon as possible.
             self.next_greeting_at = cx.now;
         } else if self.unconfirmed_links.is_empty() {
@@ -138,7 +138,7 @@ impl Lineages {
 
     /// Checks whether a link to a node has shown the lineage of this node.
     fn has_confirmed_link(&self, cx: &Context, node: NodeId) -> bool {
-        cx.links.addresses_in_cluster(node).any(|address| !self.unconfirmed_links.contains(address))
+        cx.links.connected_addresses_of(node).any(|address| !self.unconfirmed_links.contains(address))
     }
 
     /// Checks whether a process with this ID has named another lineage, even if a member has the ID, too.
@@ -189,7 +189,7 @@ impl Lineages {
             GreetingOutcome::SameLineage
         } else if is_later_generation {
             GreetingOutcome::LaterGeneration {
-                answered_at: is_response_from_dialed_node.then(|| dialed_address.clone()),
+                responder_address: is_response_from_dialed_node.then(|| dialed_address.clone()),
             }
         } else if has_other_cluster_id && may_be_from_original_cluster(cx, from, greeting) {
             GreetingOutcome::ClaimedByOtherCluster
@@ -202,15 +202,17 @@ impl Lineages {
     fn record_foreign(&mut self, cx: &mut Context, from: NodeId, greeting: &Greeting) {
         self.foreign_nodes.retain(|_, foreign| cx.now < foreign.expires_at);
         if self.foreign_nodes.len() < FOREIGN_NODES_MAX || self.foreign_nodes.contains_key(&from) {
-            self.foreign_nodes
-                .insert(from, ForeignLineage { lineage: greeting.lineage, expires_at: cx.now + FOREIGN_TTL });
+            self.foreign_nodes.insert(
+                from,
+                ForeignLineage { lineage: greeting.lineage, expires_at: cx.now + FOREIGN_NODE_TTL },
+            );
         }
         // Clusters with different initial voters find out which of them is older, which needs a link in each direction.
         let has_other_initial_voters =
             greeting.initial_voters.is_some() && greeting.initial_voters.as_ref() != cx.initial_voters();
         let needs_link = !cx.is_member(from) || has_other_initial_voters;
         let is_own_id = from == cx.config.id;
-        if needs_link && !is_own_id && !has_other_route(cx, from, &greeting.address) {
+        if needs_link && !is_own_id && !has_other_address(cx, from, &greeting.address) {
             cx.add_temporary_peer(from, &greeting.address);
         } else if has_other_initial_voters && cx.is_member(from) && !is_own_id {
             // A member has the same ID as the sender. That ID counts as foreign until the member names its initial voters again.
@@ -245,7 +247,7 @@ impl Lineages {
 impl Part for Lineages {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
         if cx.lineage().is_some() {
-            let must_greet = !self.unconfirmed_links.is_empty() && cx.can_send();
+            let must_greet = !self.unconfirmed_links.is_empty() && cx.can_send_without_delay();
             must_greet.then_some(self.next_greeting_at)
         } else {
             let must_propose_lineage = cx.metadata().feature_level() >= LINEAGE && cx.is_leader();
@@ -262,7 +264,7 @@ impl Part for Lineages {
         if cx.lineage().is_none() {
             self.next_proposal_at = cx.now + cx.election_timeout_max();
             let encoded_entry =
-                ControlEntry::BeginLineage(random_cluster_id(cx.seed)).seal(cx.cluster_time());
+                ControlEntry::BeginLineage(random_cluster_id(cx.seed)).encode_at(cx.cluster_time());
             // A `Note` appends an internal entry, for which no client waits.
             cx.handle_raft(raft::Input::Note(encoded_entry));
             return;
@@ -301,7 +303,7 @@ pub(super) fn send_greeting(cx: &mut Context, address: &PeerName) {
 
 /// Responds over each link that leads to the ID `to`, because it is unknown which of them leads to the sender.
 fn respond_to_greeting(cx: &mut Context, to: NodeId, greeting: &Greeting) {
-    for address in cx.links.addresses_in_any_cluster(to).cloned().collect::<Vec<PeerName>>() {
+    for address in cx.links.up_addresses_of(to).cloned().collect::<Vec<PeerName>>() {
         send_greeting_over(cx, to, &address, Some(greeting));
     }
 }
@@ -328,7 +330,7 @@ fn send_greeting_over(cx: &mut Context, to: NodeId, address: &PeerName, responds
         is_response: responds_to.is_some(),
         knows_recipient: cx.is_member(to),
     };
-    if cx.can_send() {
+    if cx.can_send_without_delay() {
         let awaited_raft_write = None;
         cx.send_when_durable(
             Peer::Address(address.clone()),
@@ -351,8 +353,8 @@ fn may_be_from_original_cluster(cx: &Context, from: NodeId, greeting: &Greeting)
 }
 
 /// Returns whether `node` is connected or a temporary peer at an address besides `address`, where no other lineage has responded.
-fn has_other_route(cx: &Context, node: NodeId, address: &PeerName) -> bool {
-    let mut known_addresses = cx.links.addresses_in_cluster(node).chain(cx.links.temporary_address(node));
+fn has_other_address(cx: &Context, node: NodeId, address: &PeerName) -> bool {
+    let mut known_addresses = cx.links.connected_addresses_of(node).chain(cx.links.temporary_address(node));
     known_addresses.any(|known| known != address && !cx.links.leads_to_other_cluster(known))
 }
 

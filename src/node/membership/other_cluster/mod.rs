@@ -129,7 +129,7 @@ impl ForeignNode {
 }
 
 /// Returns whether a message is of a kind that only members of one cluster send each other.
-pub(in crate::node) fn is_between_members(message: &PeerMessage) -> bool {
+pub(in crate::node) fn is_members_only(message: &PeerMessage) -> bool {
     match message {
         PeerMessage::Raft(_)
         | PeerMessage::Snapshot(_)
@@ -219,8 +219,8 @@ impl OtherClusters {
                 if !self.is_proved_foreign(from) {
                     self.record_foreign_node(cx, from, ForeignNode::of_unknown_age(their_voters.clone()));
                 }
-                send_cluster_age(cx, from);
-                self.report_tie(cx, from);
+                send_cluster_age_if_leader(cx, from);
+                self.report_tie_if_won(cx, from);
                 send_address_to_leader(cx, from);
             }
             // The rest of the older cluster may still run although this node of it was reset.
@@ -264,9 +264,9 @@ impl OtherClusters {
         {
             // With `Noted`, a leader accepts a request to join.
             let is_admission = matches!(message, PeerMessage::Notice { notice: Notice::Noted { .. }, .. });
-            return is_admission || is_between_members(message);
+            return is_admission || is_members_only(message);
         }
-        if !is_between_members(message) {
+        if !is_members_only(message) {
             return false;
         }
         if self.is_of_older_cluster(from) {
@@ -328,7 +328,7 @@ impl OtherClusters {
     /// initial voters.
     ///
     /// That cluster is the older one if this one has never known the sender.
-    pub(in crate::node) fn handle_claim(&mut self, cx: &mut Context, from: NodeId) {
+    pub(in crate::node) fn handle_membership_claim(&mut self, cx: &mut Context, from: NodeId) {
         let Some(raft) = &cx.raft else { return };
         if raft.membership().has_known(from) {
             return;
@@ -346,7 +346,7 @@ impl OtherClusters {
     ///
     /// `is_final` is true if both clusters have the same initial voters. Otherwise the verdict rests on their ages, and expires
     /// unless it is repeated.
-    pub(in crate::node) fn handle_verdict(
+    pub(in crate::node) fn handle_older_cluster_verdict(
         &mut self,
         cx: &mut Context,
         from: NodeId,
@@ -365,7 +365,7 @@ impl OtherClusters {
     }
 
     /// Returns a node of a cluster with other initial voters that is older. Only a leader can compare the ages.
-    fn older_cluster_by_age(&self, cx: &Context) -> Option<NodeId> {
+    fn find_node_older_by_age(&self, cx: &Context) -> Option<NodeId> {
         for (node, foreign_node) in self.foreign_nodes.iter() {
             let has_other_initial_voters = matches!(foreign_node, ForeignNode::OtherInitialVoters(..));
             if has_other_initial_voters && is_known_to_be_older(cx, foreign_node) {
@@ -409,9 +409,9 @@ impl OtherClusters {
         self.record_cluster_age(cx, from, cluster_age);
         if was_winning_tie && !self.wins_tie(cx, from) {
             // The actual age replaces the earlier `EqualAges` at the other leader. Otherwise both clusters could yield.
-            send_cluster_age(cx, from);
+            send_cluster_age_if_leader(cx, from);
         }
-        self.report_tie(cx, from);
+        self.report_tie_if_won(cx, from);
     }
 
     /// Handles the report of another leader that the ages count as equal. A follower does not know its cluster's age.
@@ -435,7 +435,7 @@ impl OtherClusters {
     ///
     /// Each leader underestimates the other's age by the delay of a message. Without this report, the other leader may see no
     /// tie, and both clusters would accept writes.
-    fn report_tie(&self, cx: &mut Context, to: NodeId) {
+    fn report_tie_if_won(&self, cx: &mut Context, to: NodeId) {
         if self.wins_tie(cx, to) {
             cx.send_to(to, PeerMessage::EqualAges);
         }
@@ -486,13 +486,13 @@ impl OtherClusters {
 
 impl Part for OtherClusters {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        let knows_older_cluster = self.older_cluster_by_age(cx).is_some();
+        let knows_older_cluster = self.find_node_older_by_age(cx).is_some();
         knows_older_cluster.then(|| self.next_report_at.max(cx.now))
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
         if self.next_report_at <= cx.now
-            && let Some(node) = self.older_cluster_by_age(cx)
+            && let Some(node) = self.find_node_older_by_age(cx)
         {
             self.next_report_at = cx.now + cx.election_timeout_max().min(NOTICE_REPEAT_INTERVAL);
             send_to_other_members(cx, &PeerMessage::OlderCluster { node, is_final: false });
@@ -535,8 +535,8 @@ impl Part for OtherClusters {
         }
         let foreign_ids: Vec<NodeId> = self.foreign_nodes.keys().copied().collect();
         for node in foreign_ids {
-            send_cluster_age(cx, node);
-            self.report_tie(cx, node);
+            send_cluster_age_if_leader(cx, node);
+            self.report_tie_if_won(cx, node);
             send_address_to_leader(cx, node);
         }
     }
@@ -566,7 +566,7 @@ fn send_to_other_members(cx: &mut Context, message: &PeerMessage) {
 ///
 /// The leader decides whether its cluster accepts writes, so it has to connect to that node itself.
 fn send_address_to_leader(cx: &mut Context, foreign_id: NodeId) {
-    let address = cx.links.addresses_in_any_cluster(foreign_id).next().cloned();
+    let address = cx.links.up_addresses_of(foreign_id).next().cloned();
     if let Some(address) = address
         && let Some(leader) = cx.leader()
         && leader != cx.config.id
@@ -576,7 +576,7 @@ fn send_address_to_leader(cx: &mut Context, foreign_id: NodeId) {
 }
 
 /// Sends a node the time for which this cluster has had a leader.
-fn send_cluster_age(cx: &mut Context, to: NodeId) {
+fn send_cluster_age_if_leader(cx: &mut Context, to: NodeId) {
     if cx.is_leader()
         && let Some(soft_state) = cx.soft_state()
     {

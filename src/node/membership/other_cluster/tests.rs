@@ -216,7 +216,7 @@ fn older_cluster_yields_to_lower_founders_that_report_a_tie() {
     pass(&mut node, 2000);
     says(&mut node, 9, answer_of(&[1]));
     says(&mut node, 9, time(9, Duration::ZERO));
-    assert_eq!(node.core.state.other_clusters.check_accepts_writes(&node.core.cx), Ok(()));
+    assert_eq!(node.core.parts.other_clusters.check_accepts_writes(&node.core.cx), Ok(()));
     says(&mut node, 9, encoded(9, PeerMessage::EqualAges));
     assert_eq!(write(&mut node), [(1, Reply::Rejected(Rejection::YoungerCluster { member: id(9) }))]);
 }
@@ -227,7 +227,7 @@ fn follower_ignores_the_report_of_a_tie() {
     says(&mut node, 9, answer_of(&[1]));
     says(&mut node, 9, encoded(9, PeerMessage::EqualAges));
     assert_matches!(
-        node.core.state.other_clusters.foreign_nodes[&id(9)],
+        node.core.parts.other_clusters.foreign_nodes[&id(9)],
         ForeignNode::OtherInitialVoters(_, None)
     );
 }
@@ -282,7 +282,7 @@ fn earlier_release_drops_cluster_time_message() {
     // It compares the question's number with its own, which names itself.
     let mut node = elected(start(formed(), Instant::ORIGIN));
     let Message::Forwarded { call, reply } = time(9, Duration::ZERO) else { unreachable!() };
-    node.core.state.forwards.handle_reply(&mut node.core.cx, id(9), call, *reply);
+    node.core.parts.forwards.handle_reply(&mut node.core.cx, id(9), call, *reply);
     assert_eq!(settle(&mut node), []);
 }
 
@@ -339,7 +339,7 @@ fn joining_node_ignores_a_leader_with_other_founders() {
         let notice = Notice::Noted { begins: Some(index) };
         says(&mut node, from, encoded(from, PeerMessage::Notice { to: id(1), token: None, notice }));
     }
-    assert!(node.core.state.join.is_snapshot_source(id(8), index));
+    assert!(node.core.parts.join.is_snapshot_source(id(8), index));
 }
 
 #[test]

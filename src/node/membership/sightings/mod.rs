@@ -33,7 +33,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use self::verdict::{Evidence, IdStatus, Verdict, classify};
-use super::lineage::{FOREIGN_NODES_MAX, FOREIGN_TTL, send_greeting};
+use super::lineage::{FOREIGN_NODE_TTL, FOREIGN_NODES_MAX, send_greeting};
 use crate::base::features::COEXISTING_GENERATIONS;
 use crate::base::id::{NodeId, PeerName};
 use crate::base::sorted_map::SortedMap;
@@ -108,9 +108,9 @@ struct Suspicion {
 
 impl Sightings {
     /// Loads the coexisting members from the log of a node that starts. Uncommitted entries count, because they record observations.
-    pub(in crate::node) fn load_coexistence(&mut self, entries: &[Entry]) {
+    pub(in crate::node) fn load_coexisting_members(&mut self, entries: &[Entry]) {
         for command in entries.iter().filter_map(Entry::command) {
-            if let Some(ControlEntry::Coexisted(generation, members)) = ControlEntry::read(command) {
+            if let Some(ControlEntry::Coexisted(generation, members)) = ControlEntry::decode(command) {
                 self.coexistence.record(generation, members);
             }
         }
@@ -135,7 +135,7 @@ impl Sightings {
         greeting: &Greeting,
         answering_address: Option<PeerName>,
     ) {
-        let expires_at = cx.now + FOREIGN_TTL;
+        let expires_at = cx.now + FOREIGN_NODE_TTL;
         let Some(later_generation) = self.track_generation(cx, greeting.lineage.generation()) else { return };
         let greeting_nodes = &mut later_generation.greeting_nodes;
         if greeting_nodes.len() < FOREIGN_NODES_MAX || greeting_nodes.contains_key(&from) {
@@ -166,7 +166,7 @@ impl Sightings {
     }
 
     /// Handles what another member knows, and responds if this node knows more.
-    pub(in crate::node) fn handle_report(&mut self, cx: &mut Context, from: NodeId, sighting: Sighting) {
+    pub(in crate::node) fn handle_sighting(&mut self, cx: &mut Context, from: NodeId, sighting: Sighting) {
         let Sighting { generation, coexisting: reported_coexisting, displaced } = sighting;
         let Some(later_generation) = self.track_generation(cx, generation) else { return };
         if let Some(member) = displaced {
@@ -182,7 +182,7 @@ impl Sightings {
         self.coexistence.record(generation, candidates.filter(|node| cx.was_ever_member(*node)));
         let own_coexisting = self.coexisting_members(cx, generation);
         let knows_more = !own_coexisting.is_subset(&reported_coexisting);
-        if knows_more && cx.can_send() {
+        if knows_more && cx.can_send_without_delay() {
             let coexisting = own_coexisting.union(&reported_coexisting).copied().collect();
             send_sighting(cx, from, Sighting { generation, coexisting, displaced: None });
         }
@@ -214,7 +214,7 @@ impl Sightings {
         });
         self.update_expects_halt(cx);
         self.next_review_at = cx.now + REVIEW_INTERVAL;
-        if !cx.can_send() {
+        if !cx.can_send_without_delay() {
             return None;
         }
         for generation in self.later_generations.keys().copied().collect::<Vec<Generation>>() {
@@ -261,7 +261,7 @@ impl Sightings {
             self.greet_members_not_known_to_coexist(cx, generation);
         }
         let later_generation = self.later_generations.entry(generation).or_default();
-        later_generation.expires_at = cx.now + FOREIGN_TTL;
+        later_generation.expires_at = cx.now + FOREIGN_NODE_TTL;
         Some(later_generation)
     }
 
@@ -334,7 +334,7 @@ impl Sightings {
         let coexisting = self.coexisting_members(cx, generation);
         let members_to_greet = cx.other_members().filter(|member| !coexisting.contains(member));
         let addresses: Vec<PeerName> =
-            members_to_greet.flat_map(|member| cx.links.addresses_in_cluster(member)).cloned().collect();
+            members_to_greet.flat_map(|member| cx.links.connected_addresses_of(member)).cloned().collect();
         for address in addresses {
             send_greeting(cx, &address);
         }
@@ -351,7 +351,7 @@ impl Sightings {
                 send_sighting(cx, member, Sighting { generation, coexisting: coexisting.clone(), displaced });
             }
         } else if is_missing_from_log && cx.is_leader() {
-            let entry = ControlEntry::Coexisted(generation, coexisting).seal(cx.cluster_time());
+            let entry = ControlEntry::Coexisted(generation, coexisting).encode_at(cx.cluster_time());
             // A `Note` appends an internal entry, for which no client waits.
             cx.handle_raft(raft::Input::Note(entry));
         } else if is_missing_from_log && let Some(leader) = cx.leader() {
@@ -414,7 +414,7 @@ fn known_address_of(cx: &Context, member: NodeId) -> Option<&PeerName> {
     match cx.listing_of(member) {
         Some(listing) => {
             // An operator can add a member to the directory before it has ever started.
-            let has_announced_itself = listing.claimed_by().is_some();
+            let has_announced_itself = listing.claimed_disk_token().is_some();
             has_announced_itself.then_some(&listing.address)
         }
         // An initial member registers in the metadata before the directory lists it.

@@ -115,7 +115,7 @@ fn revoked_former_member_stops_when_it_meets_the_restored_node() {
         cluster.stop(node);
     }
     let durable = &mut cluster.disk(1).durable;
-    let restore = durable.survive_from(id(1), id(1), WallSeconds(200_000_000), Origin::Restore, None);
+    let restore = durable.plan_forced_recovery(id(1), id(1), WallSeconds(200_000_000), Origin::Restore, None);
     durable.apply(&restore.unwrap().batch);
     start(&mut cluster, 1);
     cluster.pass(SECOND * 10);

@@ -71,7 +71,7 @@ impl ControllerHost {
     }
 
     /// Proposes the *alterations*, or ISR changes, that the leader of their partitions requests.
-    pub(in crate::node) fn handle_alterations(
+    pub(in crate::node) fn propose_isr_changes(
         &self,
         cx: &mut Context,
         from: NodeId,
@@ -98,7 +98,7 @@ impl ControllerHost {
     /// Reviews the placement soon, because the replication factor of a topic has changed.
     pub(in crate::node) fn on_replication_factor_change(&mut self, cx: &Context) {
         if let Some(controller) = &mut self.controller {
-            controller.restart_search(cx.now);
+            controller.restart_repair_search(cx.now);
         }
     }
 
@@ -113,12 +113,12 @@ impl ControllerHost {
     }
 
     /// Answers an operator's request about the state of a node in the controller's view.
-    pub(in crate::node) fn explain(&self, cx: &mut Context, id: RequestId, node: NodeId) {
+    pub(in crate::node) fn explain_node_state(&self, cx: &mut Context, id: RequestId, node: NodeId) {
         let reply = match &self.controller {
             Some(controller) => {
                 let metadata = cx.cluster_state.metadata();
                 let explanation =
-                    controller.explain(cx.now, node, metadata, &|any_node| observe(cx, any_node));
+                    controller.explain(cx.now, node, metadata, &|any_node| observe_node(cx, any_node));
                 Reply::Explained(Box::new(explanation))
             }
             None => cx.rejection_reply(rejection_without_controller(cx)),
@@ -127,11 +127,11 @@ impl ControllerHost {
     }
 
     /// Takes the background job that searches for *repairs*, the replica moves that fix the placement, if the controller needs one.
-    pub(in crate::node) fn take_search(&mut self, cx: &Context) -> Option<Work> {
+    pub(in crate::node) fn take_repair_search(&mut self, cx: &Context) -> Option<Work> {
         let controller = self.controller.as_mut()?;
         // This call shows that the driver runs background jobs, so reviews need not search inline any more.
-        controller.delegate_searches();
-        let search = controller.take_search(cx.metadata())?;
+        controller.delegate_repair_searches();
+        let search = controller.take_repair_search(cx.metadata())?;
         let job = self.search_job?;
         Some(Work::Plan(job, Box::new(search)))
     }
@@ -164,9 +164,9 @@ impl Part for ControllerHost {
         controller.set_superseded(superseded_learners(cx));
         controller.record_fitness(cx.now, &|node| fitness_report(cx, node));
         let metadata = cx.cluster_state.metadata();
-        let review = controller.review(cx.now, metadata, &|node| observe(cx, node));
+        let review = controller.review(cx.now, metadata, &|node| observe_node(cx, node));
         self.next_review_at = Some(cx.now.next_periodic_run(controller.interval()));
-        if controller.wants_search() && self.search_job.is_none() {
+        if controller.wants_repair_search() && self.search_job.is_none() {
             self.search_job = Some(JobId::started_at(cx.now));
         }
         let was_circuit_breaker_open = self.is_circuit_breaker_open;
@@ -191,7 +191,7 @@ impl Part for ControllerHost {
             // Each replica move waits until its nodes have reported their disk space.
             controller.enable_disk_queries();
             if cx.driver.runs_jobs {
-                controller.delegate_searches();
+                controller.delegate_repair_searches();
             }
             self.next_review_at = Some(cx.now + controller.interval());
             self.controller = Some(controller);
@@ -232,7 +232,7 @@ fn fitness_report(cx: &Context, node: NodeId) -> FitnessReport {
 }
 
 /// Returns what Raft, the directory and gossip know of a node, apart from its own heartbeats.
-fn observe(cx: &Context, node: NodeId) -> NodeObservation {
+fn observe_node(cx: &Context, node: NodeId) -> NodeObservation {
     let is_member = cx.is_member(node);
     let gossip_member = cx.swim.as_deref().and_then(|swim| swim.member(node));
     let gossip_hint = gossip_member.map(|member| Hint {
@@ -244,7 +244,7 @@ fn observe(cx: &Context, node: NodeId) -> NodeObservation {
             swim::State::Left => Life::Left,
         },
     });
-    let disk_token = cx.listing_of(node).and_then(Listing::claimed_by);
+    let disk_token = cx.listing_of(node).and_then(Listing::claimed_disk_token);
     NodeObservation { is_member, token: disk_token, hint: gossip_hint }
 }
 

@@ -102,7 +102,7 @@ fn leader_without_partitioning_ignores_a_heartbeat_with_an_overlong_rack() {
         registration.rack = Some("r".repeat(length));
         let beat = Heartbeat { registration, applied: LogIndex::default(), is_leaving: false };
         assert_eq!(
-            node.core.state.controller_host.handle_heartbeat(&mut node.core.cx, id(2), beat).is_some(),
+            node.core.parts.controller_host.handle_heartbeat(&mut node.core.cx, id(2), beat).is_some(),
             is_passed_on
         );
     }

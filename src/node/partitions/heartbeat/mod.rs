@@ -125,7 +125,7 @@ fn own_registration(cx: &Context) -> Option<Registration> {
 }
 
 /// Returns whether the controller has moved this node's partition leaderships, or no controller is available to do so.
-pub(in crate::node) fn has_left_partitions(cx: &Context) -> bool {
+pub(in crate::node) fn is_partition_handover_over(cx: &Context) -> bool {
     // Only an active node can lead partitions.
     let is_active =
         cx.metadata().node(cx.config.id).is_some_and(|node_record| node_record.state == NodeState::Active);

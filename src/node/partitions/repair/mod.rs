@@ -161,7 +161,7 @@ impl Repair {
     }
 
     /// Handles a failed read of the record at an offset.
-    pub(in crate::node) fn handle_damage(
+    pub(in crate::node) fn handle_unreadable_record(
         &mut self,
         cx: &mut Context,
         partition: PartitionId,
@@ -171,13 +171,13 @@ impl Repair {
         self.report_damage(cx, reason);
         let offsets = offset..offset.next();
         if !self.has_damage(partition, offsets.clone()) {
-            self.record_damage(cx, partition, offsets);
+            self.add_damaged_range(cx, partition, offsets);
             self.scrub.expedite(cx.now);
         }
     }
 
     /// Adds a damaged range, and begins a new round at once unless an attempt is under way.
-    fn record_damage(&mut self, cx: &Context, partition: PartitionId, offsets: Range<Offset>) {
+    fn add_damaged_range(&mut self, cx: &Context, partition: PartitionId, offsets: Range<Offset>) {
         if self.damaged_ranges.len() < DAMAGED_RANGES_MAX {
             self.damaged_ranges.insert(partition, offsets);
         }
@@ -211,7 +211,7 @@ impl Repair {
         if self.next_request_at.is_some_and(|due_at| due_at <= cx.now) {
             self.next_request_at = None;
             if let Some(replicas) = replicas {
-                self.request_next(cx, replicas);
+                self.ask_next_source(cx, replicas);
             }
         }
     }
@@ -227,7 +227,7 @@ impl Repair {
     }
 
     /// Asks the next node for the current range, or begins with the next range.
-    fn request_next(&mut self, cx: &mut Context, replicas: &Replicas) {
+    fn ask_next_source(&mut self, cx: &mut Context, replicas: &Replicas) {
         let has_untried_node = self.attempt.as_ref().is_some_and(|attempt| !attempt.untried_nodes.is_empty());
         if !has_untried_node {
             self.attempt = self.next_attempt(cx, replicas);
@@ -257,7 +257,7 @@ impl Repair {
         let Some((partition, offsets)) = self.damaged_ranges.iter_from(self.cursor).next() else {
             // The round has ended.
             self.cursor = None;
-            self.backoff = ROUND_BACKOFF.after(self.backoff);
+            self.backoff = ROUND_BACKOFF.delay_after(self.backoff);
             let is_damage_left = self.damaged_ranges.len() > 0;
             self.next_request_at = if is_damage_left { Some(cx.now + self.backoff) } else { None };
             return None;
@@ -339,7 +339,12 @@ impl Repair {
     }
 
     /// Answers the request for which the read with this number has ended.
-    pub(in crate::node) fn handle_read(&mut self, cx: &mut Context, read_number: u64, batches: Vec<Batch>) {
+    pub(in crate::node) fn handle_read_done(
+        &mut self,
+        cx: &mut Context,
+        read_number: u64,
+        batches: Vec<Batch>,
+    ) {
         if let Some((requester, request)) = self.take_pending_read(read_number) {
             self.answer_request(cx, requester, request, batches);
         }
@@ -352,7 +357,7 @@ impl Repair {
         reason: String,
     ) {
         if let Some((requester, request)) = self.take_pending_read(read_number) {
-            self.handle_damage(cx, request.partition, request.offsets.start, reason);
+            self.handle_unreadable_record(cx, request.partition, request.offsets.start, reason);
             self.answer_request(cx, requester, request, Vec::new());
         }
     }
@@ -439,7 +444,7 @@ impl Repair {
     }
 
     /// Handles the result of the store's task. Returns whether the store wants a snapshot.
-    pub(in crate::node) fn handle_result(&mut self, cx: &mut Context, result: UpkeepResult) -> bool {
+    pub(in crate::node) fn handle_task_result(&mut self, cx: &mut Context, result: UpkeepResult) -> bool {
         let mut wants_snapshot = false;
         match self.running_task.take() {
             Some(RunningTask::Scrub) => {
@@ -449,7 +454,7 @@ impl Repair {
                         self.report_damage(cx, describe_damage(*partition, offsets));
                     }
                     for (partition, offsets) in scrubbed.damaged {
-                        self.record_damage(cx, partition, offsets);
+                        self.add_damaged_range(cx, partition, offsets);
                     }
                     wants_snapshot = scrubbed.wants_snapshot;
                 } else {

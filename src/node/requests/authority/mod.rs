@@ -64,12 +64,12 @@ impl Rank {
             | RemoteRequest::Exchange(..)
             | RemoteRequest::Explain { .. }
             | RemoteRequest::Unknown => Rank::Client,
-            // `WriteFlight` dumps the flight recorder to a file. The handler of `ChangeMembers` lets a member remove only itself.
-            RemoteRequest::Entries { .. } | RemoteRequest::WriteFlight | RemoteRequest::ChangeMembers(_) => {
-                Rank::Member
-            }
-            // `HandOver` transfers the leadership.
-            RemoteRequest::AddMember { .. } | RemoteRequest::HandOver { .. } => Rank::Operator,
+            // `WriteFlightRecording` dumps the flight recorder to a file. The handler of `ChangeMembers` lets a member remove only itself.
+            RemoteRequest::Entries { .. }
+            | RemoteRequest::WriteFlightRecording
+            | RemoteRequest::ChangeMembers(_) => Rank::Member,
+            // `TransferLeadership` transfers the leadership.
+            RemoteRequest::AddMember { .. } | RemoteRequest::TransferLeadership { .. } => Rank::Operator,
             RemoteRequest::Illegal => Rank::Internal,
         }
     }
@@ -79,13 +79,15 @@ impl Rank {
             // A cluster that was restored as an independent copy has removed the original nodes. A client with the certificate of
             // such a node must still be able to tell the two clusters apart.
             NodeRequest::Lineage => Rank::Removed,
-            // `Moves` lists the partition reassignments, and `SetFactor` changes the replication factor of a topic.
+            // `ListMoves` lists the partition reassignments, and `SetReplicationFactor` changes the replication factor of a topic.
             NodeRequest::Health
             | NodeRequest::AwaitApplied(_)
-            | NodeRequest::Moves
+            | NodeRequest::ListMoves
             | NodeRequest::VirtualNodes
-            | NodeRequest::SetFactor(_) => Rank::Client,
-            NodeRequest::Snapshot | NodeRequest::ScrubRate(_) | NodeRequest::Priority(_) => Rank::Member,
+            | NodeRequest::SetReplicationFactor(_) => Rank::Client,
+            NodeRequest::Snapshot | NodeRequest::SetScrubRate(_) | NodeRequest::SetPriority(_) => {
+                Rank::Member
+            }
             // An export reveals nothing new to a member, which replicates the whole state.
             NodeRequest::Export(..) => Rank::Member,
             NodeRequest::Policy | NodeRequest::ChangePolicy(_) | NodeRequest::EndSessions(_) => {

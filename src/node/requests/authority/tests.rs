@@ -220,12 +220,12 @@ fn extensions() -> Rows {
         NodeRequest::Health => NodeRequest::Health, CLIENTS;
         NodeRequest::Lineage => NodeRequest::Lineage, EVERYBODY;
         NodeRequest::AwaitApplied(_) => NodeRequest::AwaitApplied(index), CLIENTS;
-        NodeRequest::Moves => NodeRequest::Moves, CLIENTS;
+        NodeRequest::ListMoves => NodeRequest::ListMoves, CLIENTS;
         NodeRequest::VirtualNodes => NodeRequest::VirtualNodes, CLIENTS;
-        NodeRequest::SetFactor(_) => NodeRequest::SetFactor(FactorChange { topic: TopicId::new(1), version: 1, replicas: 3 }), CLIENTS;
+        NodeRequest::SetReplicationFactor(_) => NodeRequest::SetReplicationFactor(FactorChange { topic: TopicId::new(1), version: 1, replicas: 3 }), CLIENTS;
         NodeRequest::Snapshot => NodeRequest::Snapshot, MEMBERS;
-        NodeRequest::ScrubRate(_) => NodeRequest::ScrubRate(0), MEMBERS;
-        NodeRequest::Priority(_) => NodeRequest::Priority(0), MEMBERS;
+        NodeRequest::SetScrubRate(_) => NodeRequest::SetScrubRate(0), MEMBERS;
+        NodeRequest::SetPriority(_) => NodeRequest::SetPriority(0), MEMBERS;
         NodeRequest::Enroll(_) => NodeRequest::Enroll(EnrollmentRequest::Tokens), OPERATORS;
         NodeRequest::Export(..) => NodeRequest::Export(1, ExportRequest::End), MEMBERS;
         NodeRequest::Policy => NodeRequest::Policy, OPERATORS;

@@ -51,7 +51,7 @@ impl LoggedPolicy {
             if CallerInfo::is_prefix_of(command) {
                 self.is_in_use = true;
             }
-            let control_entry = ControlEntry::read(command);
+            let control_entry = ControlEntry::decode(command);
             if let Some(ControlEntry::Access(change)) = control_entry {
                 self.record_change(index, *change);
             } else if let Some(ControlEntry::InForce(_activated_version)) = control_entry {
@@ -75,7 +75,7 @@ impl LoggedPolicy {
     }
 
     /// Returns the number of changes and terminations that are not applied yet.
-    pub(in crate::node) fn in_flight(&self) -> usize {
+    pub(in crate::node) fn unapplied_count(&self) -> usize {
         self.pending.len() + self.terminations.len()
     }
 

@@ -140,7 +140,7 @@ fn a_restricted_command_waits_until_a_new_version_is_applied() {
     let leader = cluster.leader();
     let rules = cluster.nodes[&leader].rules_in_force().unwrap().clone();
     cluster.step(leader, |node, _| {
-        let entry = ControlEntry::InForce(rules).seal(node.core.cx.cluster_time());
+        let entry = ControlEntry::InForce(rules).encode_at(node.core.cx.cluster_time());
         node.core.cx.handle_raft(crate::raft::Input::Note(entry));
     });
     let replies = at_once(&mut cluster, leader, vec![("shop.client", put("shop/a")), ("client", put("a"))]);
@@ -345,5 +345,5 @@ fn applied_end_of_sessions_no_longer_counts_towards_the_limit() {
     let termination = Termination { sessions: Vec::new(), release: Release::AtExpiry };
     let reply = ask(&mut cluster, 1, "operator", NodeRequest::EndSessions(termination));
     assert_matches!(reply, Reply::Done { .. });
-    assert_eq!(cluster.nodes[&1].core.cx.access.in_flight(), 0);
+    assert_eq!(cluster.nodes[&1].core.cx.access.unapplied_count(), 0);
 }

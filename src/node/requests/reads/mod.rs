@@ -105,7 +105,7 @@ impl Reads {
     pub(in crate::node) fn await_index(&mut self, cx: &mut Context, id: RequestId, index: LogIndex) {
         // The request has no query, so `waiting_bytes` is unchanged.
         self.waiting += 1;
-        self.confirm(cx, vec![Reader::Caller(id, ReadRequest::Applied)], index);
+        self.deliver_read_index(cx, vec![Reader::Caller(id, ReadRequest::Applied)], index);
     }
 
     /// Queues another node's request for a read index, or drops it if too many wait.
@@ -162,7 +162,7 @@ impl Reads {
             if round.lease.is_some() {
                 self.lease = round.lease;
             }
-            self.confirm(cx, round.readers, read_index);
+            self.deliver_read_index(cx, round.readers, read_index);
         } else {
             self.reject_reads(cx, round.readers);
         }
@@ -178,7 +178,7 @@ impl Reads {
         let commit_index = cx.indexes()?.commit;
         let readers = core::mem::take(&mut self.queued_readers);
         cx.stats.reads_by_lease += to_u64(readers.len());
-        self.confirm(cx, readers, commit_index);
+        self.deliver_read_index(cx, readers, commit_index);
         Some(lease)
     }
 
@@ -194,7 +194,7 @@ impl Reads {
     }
 
     /// Sends a confirmed read index to the followers among `readers`. This node's callers wait until it has applied the index.
-    fn confirm(&mut self, cx: &mut Context, readers: Vec<Reader>, index: LogIndex) {
+    fn deliver_read_index(&mut self, cx: &mut Context, readers: Vec<Reader>, index: LogIndex) {
         let mut reads = Vec::new();
         for reader in readers {
             match reader {
@@ -212,11 +212,11 @@ impl Reads {
             let expires_at = cx.now + cx.election_timeout_max() * APPLY_WAIT_ELECTION_TIMEOUTS;
             self.confirmed_reads.push(ConfirmedReads { index, reads, expires_at });
         }
-        self.release_applied(cx);
+        self.queue_ready_replies(cx);
     }
 
     /// Moves the reads whose index is applied to the reply queue.
-    pub(in crate::node) fn release_applied(&mut self, cx: &mut Context) {
+    pub(in crate::node) fn queue_ready_replies(&mut self, cx: &mut Context) {
         if self.confirmed_reads.is_empty() {
             return;
         }

@@ -78,7 +78,7 @@ impl WaitingQueries {
     }
 
     /// Returns the queries that have begun to wait since the last call, and still do.
-    pub(in crate::node) fn take_new_request_ids(&mut self) -> impl Iterator<Item = RequestId> {
+    pub(in crate::node) fn take_newly_waiting_ids(&mut self) -> impl Iterator<Item = RequestId> {
         let reported_number = core::mem::replace(&mut self.last_reported_number, self.last_number);
         self.waiting.iter_from(reported_number + 1).map(|(_, waiting)| waiting.id)
     }
@@ -98,7 +98,7 @@ impl WaitingQueries {
     }
 
     /// Returns the numbers of the queries that wait for one of these keys, or of all queries if the keys are unknown.
-    pub(in crate::node) fn affected_by(&self, keys: Option<&[Bytes]>) -> Vec<u64> {
+    pub(in crate::node) fn numbers_affected_by(&self, keys: Option<&[Bytes]>) -> Vec<u64> {
         let Some(keys) = keys else { return self.waiting_numbers() };
         // Many keys can have the same prefix.
         let prefixes: BTreeSet<Prefix> = keys.iter().flat_map(|key| self.prefixes_of(key)).collect();
@@ -119,7 +119,7 @@ impl WaitingQueries {
     /// Ends the wait of these queries, which have missed no change up to `unchanged_until`.
     pub(in crate::node) fn release(&mut self, numbers: &[u64], unchanged_until: LogIndex) {
         for number in numbers {
-            if let Some(WaitingQuery { id, query, .. }) = self.remove(*number) {
+            if let Some(WaitingQuery { id, query, .. }) = self.remove_waiting(*number) {
                 let release_number = self.allocate_number();
                 self.released.insert(release_number, (id, Query { seen: Some(unchanged_until), ..query }));
             }
@@ -153,7 +153,7 @@ impl WaitingQueries {
         self.count_by_prefix_length.range(..=key.len()).map(|(length, _)| Prefix(key.slice(..*length)))
     }
 
-    fn remove(&mut self, number: u64) -> Option<WaitingQuery> {
+    fn remove_waiting(&mut self, number: u64) -> Option<WaitingQuery> {
         let removed = self.waiting.remove(&number)?;
         self.by_prefix.remove(&(removed.prefix.clone(), number));
         let Prefix(prefix_bytes) = &removed.prefix;

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::*;
 use crate::application::kv::{Changes, Operation, Query, Range, Transaction, WithMap, decode_answer};
 use crate::application::state_machine::Context;
-use crate::application::state_machine::stored::{Round, StateGap};
+use crate::application::state_machine::stored::{MaintenanceResult, StateGap};
 use crate::base::machine::Machine as _;
 use crate::cluster_state::session::Proposal;
 use crate::node::tests::cluster::Cluster;
@@ -72,7 +72,7 @@ impl Watched {
     }
 
     fn part(&self) -> &WaitingQueries {
-        &self.cluster.nodes[&1].core.state.waiting_queries
+        &self.cluster.nodes[&1].core.parts.waiting_queries
     }
 
     /// Applies a command, and returns its index.
@@ -255,9 +255,9 @@ fn query_counts_once_towards_the_limit_until_it_is_repeated() {
 fn released_query_is_rejected_while_the_node_fetches_its_state() {
     let mut node = follower();
     let cx = &mut node.core.cx;
-    let state = &mut node.core.state;
+    let state = &mut node.core.parts;
     state.waiting_queries.hold(cx.now, RequestId::new(7), empty_query(), Bytes::new());
-    let mut round = Round::default();
+    let mut round = MaintenanceResult::default();
     round.report.gap = Some(StateGap::Behind);
     cx.lacks_state = true;
     state.state_transfer.record_durable_snapshot(cx);

@@ -13,7 +13,7 @@ use crate::node::executor::calls::{QueryCapabilities, QueryOutcome};
 use crate::node::executor::host::ClientPayload;
 use crate::node::executor::{FrozenQuery, ReadOnlyCall};
 use crate::node::parts::node_core::Core;
-use crate::node::parts::state::State;
+use crate::node::parts::state::NodeParts;
 use crate::node::protocol::job::{FrozenOutcome, JobId, JobResult};
 use crate::node::protocol::request::NodeReply;
 use crate::node::requests::permissions::check_query;
@@ -29,35 +29,35 @@ impl Core<'_> {
     /// Queues a request until a read index is confirmed and applied, or rejects it.
     pub(in crate::node) fn queue_linearizable_read(&mut self, id: RequestId, request: ReadRequest) {
         // A state machine that has diverged from the majority is *outvoted*. It answers no queries while other nodes can.
-        if self.state.verdict.is_outvoted_and_replaceable(&self.cx)
+        if self.parts.verdict.is_outvoted_and_replaceable(&self.cx)
             && matches!(request, ReadRequest::State(..))
         {
             return self.cx.reject_request(id, Rejection::Unconfirmed);
         }
-        match self.admit_read(&request) {
-            Ok(()) => self.state.reads.queue(id, request),
+        match self.check_can_admit_read(&request) {
+            Ok(()) => self.parts.reads.queue(id, request),
             Err(rejection) => self.cx.reject_request(id, rejection),
         }
     }
 
     /// Queues a request that this node can answer from its current state, or rejects it if too many wait.
     pub(super) fn queue_local_read(&mut self, id: RequestId, request: ReadRequest) {
-        match self.admit_read(&request) {
+        match self.check_can_admit_read(&request) {
             Ok(()) => self.cx.replies.push(id, request),
             Err(rejection) => self.cx.reject_request(id, rejection),
         }
     }
 
     /// Answers a caller as soon as this node has applied an index.
-    pub(in crate::node) fn await_index(&mut self, id: RequestId, index: LogIndex) {
-        match self.admit_read(&ReadRequest::Applied) {
-            Ok(()) => self.state.reads.await_index(&mut self.cx, id, index),
+    pub(in crate::node) fn reply_when_applied(&mut self, id: RequestId, index: LogIndex) {
+        match self.check_can_admit_read(&ReadRequest::Applied) {
+            Ok(()) => self.parts.reads.await_index(&mut self.cx, id, index),
             Err(rejection) => self.cx.reject_request(id, rejection),
         }
     }
 
     /// Checks that this node can answer a request, and that not too many wait.
-    fn admit_read(&self, request: &ReadRequest) -> Result<(), Rejection> {
+    fn check_can_admit_read(&self, request: &ReadRequest) -> Result<(), Rejection> {
         if self.cx.raft.is_none() && !matches!(request, ReadRequest::Status) {
             return Err(Rejection::NotFormed);
         }
@@ -72,12 +72,12 @@ impl Core<'_> {
 
     /// Returns whether this node is copying the state machine's database from another node.
     fn is_fetching_state(&self) -> bool {
-        self.state.state_transfer.progress().is_some()
+        self.parts.state_transfer.progress().is_some()
     }
 
     /// Returns the size of all read-only requests that are pending, without the queries that wait for a change.
     fn read_backlog(&self) -> Backlog {
-        let State { reads, metadata_cache, executor, .. } = &self.state;
+        let NodeParts { reads, metadata_cache, executor, .. } = &self.parts;
         let queued_backlog = self.cx.replies.backlog();
         let executor_backlog = executor.read_only_backlog();
         let metadata_request_count = metadata_cache.readers.len();
@@ -123,10 +123,10 @@ impl Core<'_> {
             ReadRequest::Policy => {
                 self.cx.encode_node_reply(&NodeReply::Policy(self.cx.cluster_state.policy()))
             }
-            ReadRequest::Access(sender, query) => self.answer_access(&sender, &query),
+            ReadRequest::Access(sender, query) => self.answer_access_query(&sender, &query),
             ReadRequest::Applied => Reply::Answer { applied: self.cx.applied, answer: Bytes::new() },
             ReadRequest::Metadata => {
-                let State { metadata_cache, metadata_watchers, .. } = &mut self.state;
+                let NodeParts { metadata_cache, metadata_watchers, .. } = &mut self.parts;
                 let Some(encoded_metadata) =
                     metadata_cache.encode_or_enqueue(&self.cx, metadata_watchers, id)
                 else {
@@ -136,7 +136,7 @@ impl Core<'_> {
                 Reply::Metadata { applied: self.cx.applied, state: encoded_metadata }
             }
             ReadRequest::MetadataChanges { after } => {
-                self.state.metadata_watchers.changes_after(&mut self.cx, after)
+                self.parts.metadata_watchers.changes_after(&mut self.cx, after)
             }
             ReadRequest::Status => Reply::Status(Box::new(self.status())),
             ReadRequest::Entries { from, limit } => self.entries_reply(from, limit),
@@ -158,12 +158,12 @@ impl Core<'_> {
     ///
     /// The queued repetitions may take half of `reads_max` and half of `reads_bytes_max`, however many other reads are pending.
     pub(in crate::node) fn may_repeat_query(&self) -> bool {
-        if !self.state.waiting_queries.has_released() {
+        if !self.parts.waiting_queries.has_released() {
             return false;
         }
         let limits = &self.cx.config.limits;
         let queued_backlog = self.cx.replies.repeated.backlog;
-        let executor_backlog = self.state.executor.repeated.backlog;
+        let executor_backlog = self.parts.executor.repeated.backlog;
         queued_backlog.requests + executor_backlog.requests < limits.reads_max.div_ceil(2)
             && queued_backlog.bytes + executor_backlog.bytes <= limits.reads_bytes_max / 2
     }
@@ -171,9 +171,9 @@ impl Core<'_> {
     /// Queues released queries to run again, as long as [`may_repeat_query`](Self::may_repeat_query) allows it.
     pub(in crate::node) fn repeat_released_queries(&mut self) {
         while self.may_repeat_query()
-            && let Some((id, query)) = self.state.waiting_queries.take_released()
+            && let Some((id, query)) = self.parts.waiting_queries.take_released()
         {
-            if self.is_fetching_state() || self.state.verdict.is_outvoted_and_replaceable(&self.cx) {
+            if self.is_fetching_state() || self.parts.verdict.is_outvoted_and_replaceable(&self.cx) {
                 self.cx.reject_request(id, Rejection::Busy);
             } else {
                 self.cx.replies.push(id, ReadRequest::State(query));
@@ -183,8 +183,8 @@ impl Core<'_> {
 
     /// Holds a query until a key with `watched_prefix` changes. If too many queries wait, it runs again and is answered at once.
     fn hold_query(&mut self, id: RequestId, query: Query, watched_prefix: Bytes) {
-        if self.state.waiting_queries.has_capacity(&query, &self.cx.config.limits) {
-            self.state.waiting_queries.hold(self.cx.now, id, query, watched_prefix);
+        if self.parts.waiting_queries.has_capacity(&query, &self.cx.config.limits) {
+            self.parts.waiting_queries.hold(self.cx.now, id, query, watched_prefix);
         } else {
             // Any `seen` index marks the query as a repetition, which does not wait. Index 0 claims to have seen nothing.
             let repeated_query = Query { seen: Some(LogIndex::default()), ..query };
@@ -196,14 +196,14 @@ impl Core<'_> {
     pub(super) fn query_capabilities(&self) -> QueryCapabilities {
         QueryCapabilities {
             may_wait: self.cx.driver.allows_waiting_queries,
-            runs_jobs: self.cx.driver.runs_jobs,
+            may_defer: self.cx.driver.runs_jobs,
         }
     }
 
     pub(super) fn query_context(&self) -> QueryContext {
         let index = self.cx.applied;
-        let version = self.cx.cluster_state.version();
-        let time = self.state.time_keeper.estimate_cluster_time(&self.cx).elapsed();
+        let version = self.cx.cluster_state.active_version();
+        let time = self.parts.time_keeper.estimate_cluster_time(&self.cx).elapsed();
         QueryContext { index, time, version, ..QueryContext::default() }
     }
 
@@ -212,7 +212,7 @@ impl Core<'_> {
         // `ReadOnlyCall::Grows` is about a proposal, which is authorized when it is appended.
         let ReadOnlyCall::Query(query) = call else { return true };
         let authorize = &mut |permissions: &Permissions<'_>, query_bytes: &[u8]| {
-            self.host.authorize(permissions, ClientPayload::Query(query_bytes))
+            self.state_machine_host.authorize(permissions, ClientPayload::Query(query_bytes))
         };
         if let Err(rejection) = check_query(&self.cx, &query.sender, &query.bytes, authorize) {
             self.cx.reject_request(id, rejection);
@@ -228,8 +228,8 @@ impl Core<'_> {
             // This call asks whether a proposed command would make the state larger.
             ReadOnlyCall::Grows(submitted) => return self.queue_unless_growing(id, submitted),
         };
-        let context = query.complete_context(self.query_context());
-        let reply = match self.host.query(&query.bytes, &context, self.query_capabilities()) {
+        let context = query.specialize_context(self.query_context());
+        let reply = match self.state_machine_host.query(&query.bytes, &context, self.query_capabilities()) {
             QueryOutcome::Answer(answer) => Reply::Answer { applied: context.index, answer },
             QueryOutcome::WaitsForKey(watched_prefix) => {
                 return self.hold_query(id, query, watched_prefix);
@@ -248,19 +248,22 @@ impl Core<'_> {
 
     /// Starts a background job that answers a query from a *frozen* (point-in-time) copy of the state.
     fn begin_frozen_query(&mut self, id: RequestId, frozen_copy: Frozen) {
-        let job_id = self.state.executor.allocate_frozen_job_id();
+        let job_id = self.parts.executor.allocate_frozen_job_id();
         // The node gets this result if the job does not run the query.
         let not_run_result = JobResult::FrozenQuery { job: job_id, outcome: FrozenOutcome::NotRun };
-        let is_admitted = self.state.executor.try_register_frozen_query(job_id, id, self.cx.applied);
+        let is_admitted = self.parts.executor.try_register_frozen_query(job_id, id, self.cx.applied);
         if !is_admitted {
             // Dropping a copy takes as long as making it, and runs the application's code. So a job drops it.
-            self.cx.jobs.background.push_back(Work::on_copy(not_run_result.clone(), move || {
-                drop(frozen_copy);
-                not_run_result
-            }));
+            self.cx.jobs.waiting_background_jobs.push_back(Work::on_state_copy(
+                not_run_result.clone(),
+                move || {
+                    drop(frozen_copy);
+                    not_run_result
+                },
+            ));
             return self.cx.reject_request(id, Rejection::Busy);
         }
-        self.cx.jobs.background.push_back(Work::on_copy(not_run_result, move || {
+        self.cx.jobs.waiting_background_jobs.push_back(Work::on_state_copy(not_run_result, move || {
             // For a deferred query, `try_write` runs the query on the copy and returns the encoded answer.
             let outcome = match catch_panic(|| frozen_copy.try_write()) {
                 Ok(Ok(answer)) => FrozenOutcome::Answer(answer),
@@ -273,7 +276,7 @@ impl Core<'_> {
 
     /// Replies to a query on a frozen copy.
     pub(super) fn end_frozen_query(&mut self, job_id: JobId, outcome: FrozenOutcome) {
-        let Some(FrozenQuery { id, applied }) = self.state.executor.remove_frozen_query(job_id) else {
+        let Some(FrozenQuery { id, applied }) = self.parts.executor.remove_frozen_query(job_id) else {
             return;
         };
         let reply = match outcome {

@@ -132,7 +132,7 @@ fn confirmed_reads_obey_per_turn_budget() {
     let context = context.expect("a round");
     hear(&mut node, 2, Body::HeartbeatResponse { commit: LogIndex::new(3), context });
     assert_answered(&replies(settle(&mut node)), 10..11);
-    assert_eq!((node.core.state.reads.waiting_count(), node.core.cx.replies.waiting_count()), (0, 2));
+    assert_eq!((node.core.parts.reads.waiting_count(), node.core.cx.replies.waiting_count()), (0, 2));
     node.handle_timeout(node.core.cx.now);
     assert_answered(&replies(settle(&mut node)), 11..12);
 }
@@ -153,7 +153,7 @@ fn queries_beyond_limits_are_rejected_as_busy() {
     ask(&mut node, 12, Request::QueryStale { query: get() });
     ask(&mut node, 13, Request::Query { query: Bytes::new() });
     assert_eq!(replies(settle(&mut node))[0], (12, Reply::Rejected(Rejection::Busy)), "of a few bytes each");
-    assert_eq!(node.core.state.reads.waiting_count(), 2, "one that asks nothing has room");
+    assert_eq!(node.core.parts.reads.waiting_count(), 2, "one that asks nothing has room");
 }
 
 #[test]
@@ -189,7 +189,7 @@ fn status_requests_are_answered_first() {
 fn encoded_metadata_is_cached_until_it_changes() {
     let mut node = with_long_value(usize::MAX);
     let encoded = |node: &mut Node<KeyValue>| {
-        let Core { cx, state, .. } = node.core_mut();
+        let Core { cx, parts: state, .. } = node.core_mut();
         state
             .metadata_cache
             .encode_or_enqueue(cx, &state.metadata_watchers, RequestId::new(1))
@@ -198,7 +198,7 @@ fn encoded_metadata_is_cached_until_it_changes() {
     let first = encoded(&mut node);
     let again = encoded(&mut node);
     assert_eq!(first.as_ptr(), again.as_ptr());
-    node.core.state.for_each_part(|part| part.handle_snapshot_restored(&mut node.core.cx));
+    node.core.parts.for_each_part(|part| part.handle_snapshot_restored(&mut node.core.cx));
     let other = encoded(&mut node);
     assert_eq!(first, other);
     assert_ne!(first.as_ptr(), other.as_ptr(), "the state was replaced: it is not taken for the same");
@@ -266,7 +266,7 @@ fn grow_again(node: &mut Node<KeyValue>) {
     let spec = TopicSpec { name, replicas: 1, min_in_sync: 1, recovery, retention };
     let assignments = vec![vec![node.core.cx.config.id]];
     order(node, metadata::Command::CreateTopic { spec, assignments });
-    node.core.state.for_each_part(|part| part.handle_snapshot_restored(&mut node.core.cx));
+    node.core.parts.for_each_part(|part| part.handle_snapshot_restored(&mut node.core.cx));
 }
 
 #[test]

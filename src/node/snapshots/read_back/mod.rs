@@ -17,7 +17,7 @@ pub(in crate::node) struct VerifiableCopy {
 }
 
 /// Runs `encode_state`, and turns a panic into an error. Serde panics for some combinations of attributes.
-pub(in crate::node) fn encode<T>(encode_state: impl FnOnce() -> T) -> Result<T, RestoreError> {
+pub(in crate::node) fn catch_encoding_panic<T>(encode_state: impl FnOnce() -> T) -> Result<T, RestoreError> {
     catch_panic(encode_state).map_err(|panic| RestoreError(format!("encoding the state panicked: {panic}")))
 }
 
@@ -43,10 +43,10 @@ pub(in crate::node) fn verified_snapshot_job(
     frozen_copy: Result<VerifiableCopy, RestoreError>,
 ) -> impl FnOnce() -> Result<Bytes, RestoreError> + Send + 'static + use<> {
     let build_snapshot = cluster_state.deferred_snapshot();
-    let version = cluster_state.version();
+    let version = cluster_state.active_version();
     move || {
         let VerifiableCopy { state, verifier } = frozen_copy?;
-        let snapshot = encode(|| build_snapshot(state))?;
+        let snapshot = catch_encoding_panic(|| build_snapshot(state))?;
         let encoded_state = ClusterState::machine_state_in(&snapshot)?;
         verify(verifier, version, encoded_state)?;
         Ok(snapshot)

@@ -110,7 +110,7 @@ fn a_small_state_that_cannot_be_read_back_is_reported_at_once_and_until_it_can()
     for command in [Command::Skip, Command::Flatten] {
         let mut cluster = after(&[command, command]);
         assert_eq!(reasons(&cluster).len(), 1, "{command:?}");
-        let marks = &cluster.nodes[&1].core.state.comparison.marks;
+        let marks = &cluster.nodes[&1].core.parts.comparison.marks;
         assert_eq!(
             marks.back().unwrap().hashes.state,
             None,

@@ -64,7 +64,7 @@ impl Burst {
     }
 
     /// Starts the measurement once the first entry is committed and durable, so that it excludes the network and the disk.
-    pub(super) fn start_timing_if_applicable(&mut self, cx: &Context) {
+    pub(super) fn start_timing_once_committed(&mut self, cx: &Context) {
         let Some(indexes) = cx.indexes() else { return };
         let is_applicable = indexes.commit >= self.first_index && indexes.persisted >= self.first_index;
         if is_applicable && self.applicable_since.is_none() {

@@ -62,7 +62,7 @@ fn timer_deadline(cx: &Context) -> Option<ClusterTime> {
 /// Returns when the leader has to log the time again, or `None` if no session, timer or join token depends on it.
 fn next_checkpoint_time(cx: &Context) -> Option<ClusterTime> {
     let cluster_state = &cx.cluster_state;
-    let has_session = cluster_state.next_expiry().is_some();
+    let has_session = cluster_state.next_session_expiry().is_some();
     let has_deadline = has_session || timer_deadline(cx).is_some() || has_valid_join_token(cx);
     has_deadline.then(|| cluster_state.time().after(CHECKPOINT_INTERVAL))
 }
@@ -78,18 +78,18 @@ fn is_timer_due(cx: &Context) -> bool {
 }
 
 impl LeaseTimer {
-    pub(in crate::node) fn start(rules: &Rules) -> LeaseTimer {
+    pub(in crate::node) fn new(rules: &Rules) -> LeaseTimer {
         let is_key_value_store = rules.name() == Some(KeyValue::NAME);
         LeaseTimer { may_query_time: !is_key_value_store, ..LeaseTimer::default() }
     }
 
     /// Makes a leader append the time soon, because a follower's estimate of it may be off after a restart or an election.
     pub(in crate::node) fn announce_time_soon(&mut self, cx: &Context) {
-        self.must_announce_time = cx.is_leader() && self.queries_see_time(cx);
+        self.must_announce_time = cx.is_leader() && self.may_queries_depend_on_time(cx);
     }
 
     /// Returns whether queries, which followers also serve, may depend on the cluster time.
-    fn queries_see_time(&self, cx: &Context) -> bool {
+    fn may_queries_depend_on_time(&self, cx: &Context) -> bool {
         self.may_query_time && cx.metadata().feature_level() >= TIME_ANNOUNCEMENTS
     }
 
@@ -99,7 +99,7 @@ impl LeaseTimer {
     }
 
     /// Returns the number of unapplied timer entries that may still fire a timer.
-    pub(in crate::node) fn timers_in_flight(&self, cx: &Context) -> u32 {
+    pub(in crate::node) fn unapplied_timer_entry_count(&self, cx: &Context) -> u32 {
         self.burst.map_or(0, |burst| burst.unapplied_count(cx))
     }
 
@@ -113,7 +113,7 @@ impl LeaseTimer {
             self.burst = None;
         }
         if let Some(burst) = &mut self.burst {
-            burst.start_timing_if_applicable(cx);
+            burst.start_timing_once_committed(cx);
         }
         let Some(due_since) = self.due_since else { return };
         if !throttle.may_fire_timer(cx, due_since) {
@@ -123,8 +123,8 @@ impl LeaseTimer {
         if is_timer_due(cx) {
             let burst = Burst::plan(self.burst, cx, throttle, due_since);
             // To seal an entry is to encode it with a timestamp.
-            let timer_entry = ControlEntry::Timer.seal(burst.time);
-            let is_appended = self.append(cx, timer_entry, burst.entry_count);
+            let timer_entry = ControlEntry::Timer.encode_at(burst.time);
+            let is_appended = self.append_copies(cx, timer_entry, burst.entry_count);
             self.burst = is_appended.then_some(burst);
         }
     }
@@ -133,11 +133,11 @@ impl LeaseTimer {
     fn append_time(&mut self, cx: &mut Context) {
         let time_entry = seal_time(cx.cluster_time());
         let count = 1;
-        self.append(cx, time_entry, count);
+        self.append_copies(cx, time_entry, count);
     }
 
     /// Appends `count` copies of an encoded entry. Returns `false` if Raft has dropped them.
-    fn append(&mut self, cx: &mut Context, entry: Bytes, count: u32) -> bool {
+    fn append_copies(&mut self, cx: &mut Context, entry: Bytes, count: u32) -> bool {
         let previous_last_index = cx.last_index();
         let raft = cx.raft.as_mut().expect("only a leader appends");
         raft.append_internal_entries(cx.now, entry, to_usize(count));
@@ -165,7 +165,7 @@ impl Part for LeaseTimer {
         let timer_due_time = if self.due_since.is_none() { timer_deadline(cx) } else { None };
         // The start of the leadership is in the past, so an announcement is due at once.
         let announcement_time = self.must_announce_time.then_some(leadership_start.cluster_time);
-        let session_expiry_time = cx.cluster_state.next_expiry();
+        let session_expiry_time = cx.cluster_state.next_session_expiry();
         let pending_times =
             [session_expiry_time, timer_due_time, next_checkpoint_time(cx), announcement_time];
         let earliest_time = pending_times.into_iter().flatten().min()?;
@@ -186,7 +186,7 @@ impl Part for LeaseTimer {
 
     /// Logs the time before a leader shuts down, if anything depends on it.
     fn handle_leave(&mut self, cx: &mut Context) {
-        if cx.is_leader() && (self.queries_see_time(cx) || next_checkpoint_time(cx).is_some()) {
+        if cx.is_leader() && (self.may_queries_depend_on_time(cx) || next_checkpoint_time(cx).is_some()) {
             self.append_time(cx);
         }
     }

@@ -127,8 +127,8 @@ fn no_expiry_entry_is_appended_below_lease_feature_level() {
 fn only_the_leader_expires_sessions() {
     let mut node = leader(LEASES);
     open_session(&mut node);
-    assert!(node.core.state.lease_timer.deadline(&node.core.cx).is_some());
+    assert!(node.core.parts.lease_timer.deadline(&node.core.cx).is_some());
     hear(&mut node, 3, Body::Heartbeat { commit: LogIndex::new(1), context: Bytes::new() });
     settle(&mut node);
-    assert_eq!((node.sessions(), node.core.state.lease_timer.deadline(&node.core.cx)), (1, None));
+    assert_eq!((node.sessions(), node.core.parts.lease_timer.deadline(&node.core.cx)), (1, None));
 }

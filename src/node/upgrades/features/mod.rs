@@ -95,7 +95,7 @@ pub(in crate::node) struct Registrations {
 impl Registrations {
     /// Collects the registrations if a proposal was rejected for lack of one. Returns the rejection for the client: `Busy`
     /// while the collection runs, so that the client retries, and otherwise the original one.
-    pub(in crate::node) fn collect_registrations(
+    pub(in crate::node) fn collect_if_missing(
         &mut self,
         cx: &mut Context,
         rejection: Rejection,
@@ -131,7 +131,7 @@ impl Registrations {
     ///
     /// The time between two requests for missing registrations doubles. So a member of an earlier version, which never
     /// registers, causes few entries in the log.
-    pub(in crate::node) fn raise_level_for_leases(&mut self, cx: &mut Context) {
+    pub(in crate::node) fn raise_feature_level_for_leases(&mut self, cx: &mut Context) {
         let needs_raise = cx.config.limits.lease_reads && !voters_support_leases(cx);
         if !needs_raise || cx.now < self.next_raise_for_leases_at {
             return;
@@ -147,7 +147,7 @@ impl Registrations {
             };
             // Waiting for as long as this leadership has lasted doubles the interval each time.
             self.next_collection_at = cx.now + leadership_duration.max(retry_delay);
-            self.collect_registrations(cx, rejection);
+            self.collect_if_missing(cx, rejection);
         }
     }
 
@@ -190,7 +190,7 @@ impl Part for Registrations {
         let delay = if is_proposed { cx.election_timeout_max() } else { cx.config.timing.heartbeat_interval };
         self.next_initial_raise_at = cx.now + delay;
         if let Err(rejection) = raise_result {
-            self.collect_registrations(cx, rejection);
+            self.collect_if_missing(cx, rejection);
         }
     }
 
@@ -237,7 +237,7 @@ pub(in crate::node) fn is_raising_initial_feature_level(cx: &Context) -> bool {
 }
 
 /// Returns the time until which the leader of a new cluster holds proposals back, because it has not raised the level yet.
-pub(in crate::node) fn holds_proposals_until(cx: &Context) -> Option<Instant> {
+pub(in crate::node) fn feature_level_wait_deadline(cx: &Context) -> Option<Instant> {
     if !is_raising_initial_feature_level(cx) {
         return None;
     }
@@ -264,7 +264,7 @@ pub(in crate::node) fn check_level_supported(cx: &Context) -> Result<(), Outdate
 
 /// Rejects a command that raises the feature level while a member has not registered: it may not understand the
 /// new level.
-pub(in crate::node) fn check_level_raise(cx: &Context, proposal: &Proposal) -> Result<(), Rejection> {
+pub(in crate::node) fn check_feature_level_raise(cx: &Context, proposal: &Proposal) -> Result<(), Rejection> {
     let Proposal::Metadata(command) = proposal else { return Ok(()) };
     let Command::SetFeatureLevel { to: target_level, .. } = &**command else { return Ok(()) };
     let Some(membership) = cx.membership() else { return Ok(()) };
@@ -285,8 +285,8 @@ pub(in crate::node) fn check_level_raise(cx: &Context, proposal: &Proposal) -> R
 /// Only a new cluster reaches [`CONFIGURABLE_RING_SIZE`] in this way, so this also sets the size of its hash ring.
 fn try_to_raise_level(cx: &mut Context, target_level: u16) -> Result<RaiseOutcome, Rejection> {
     let raise_command = Command::SetFeatureLevel { from: cx.metadata().feature_level(), to: target_level };
-    check_level_raise(cx, &Proposal::Metadata(Box::new(raise_command.clone())))?;
-    if !all_support_level(cx, target_level) {
+    check_feature_level_raise(cx, &Proposal::Metadata(Box::new(raise_command.clone())))?;
+    if !all_nodes_support_level(cx, target_level) {
         return Ok(RaiseOutcome::Unsupported);
     }
     if let Some(virtual_nodes) = cx.virtual_nodes
@@ -300,7 +300,7 @@ fn try_to_raise_level(cx: &mut Context, target_level: u16) -> Result<RaiseOutcom
 
 /// Returns whether all nodes in the member directory have registered, and all registered nodes support `level`. Otherwise the
 /// metadata would reject a raise to it.
-fn all_support_level(cx: &Context, level: u16) -> bool {
+fn all_nodes_support_level(cx: &Context, level: u16) -> bool {
     let metadata = cx.metadata();
     let mut listed_nodes = cx.cluster_state.directory().iter();
     listed_nodes.all(|(node, _)| metadata.node(node).is_some())

@@ -37,7 +37,7 @@ use crate::cluster_state::session::{ControlEntry, command_in};
 use crate::formation::{self, Refusal};
 use crate::node::context::Context;
 use crate::node::executor::calls;
-use crate::node::membership::other_cluster::is_between_members;
+use crate::node::membership::other_cluster::is_members_only;
 use crate::node::parts::Part;
 use crate::node::protocol::message::{Introduction, PeerMessage};
 use crate::node::snapshots::read_back;
@@ -47,7 +47,7 @@ use crate::raft::{self, BIRTH, Raft, Recovered, SoftState};
 /// Maximum number of nodes whose supported versions are remembered. Further nodes are ignored.
 const NODES_MAX: usize = 16_384;
 /// Time for which the health report shows a mismatch after the last message from a node with another state machine.
-const PROBLEM_TTL: Duration = Duration::from_secs(10);
+const MISMATCH_REPORT_TTL: Duration = Duration::from_secs(10);
 /// Number of messages that are ignored from an initial member that has not introduced itself. Releases before 0.1.2 never do.
 const IGNORED_MESSAGES_MAX: u32 = 8;
 /// Time for which the leader of a new cluster waits for the versions of its members, in election timeouts.
@@ -98,7 +98,7 @@ pub(in crate::node) fn check_log_versions(
     recovered_log: &Recovered,
     includes_uncommitted: bool,
 ) -> Result<(), StartError> {
-    let mut active_rules = ClusterState::rules_in(&recovered_log.snapshot.state)?;
+    let mut active_rules = ClusterState::active_rules_in(&recovered_log.snapshot.state)?;
     // The first error about a version whose commands must be replayed. An error about the final version takes precedence.
     let mut replay_result = Ok(());
     let is_initial_snapshot = recovered_log.snapshot.at == BIRTH;
@@ -108,7 +108,7 @@ pub(in crate::node) fn check_log_versions(
     for entry in &recovered_log.entries {
         let Some(content) = entry.command() else { continue };
         let takes_effect = includes_uncommitted || entry.at.index <= recovered_log.hard_state.commit;
-        match ControlEntry::read(content) {
+        match ControlEntry::decode(content) {
             Some(ControlEntry::InForce(next_rules)) if takes_effect => active_rules = Some(next_rules),
             // The entry has a command for the state machine.
             None if replay_result.is_ok() && command_in(content).is_some() => {
@@ -149,7 +149,7 @@ pub(in crate::node) enum Compatibility {
 }
 
 impl BinaryVersions {
-    pub(in crate::node) fn start(own_rules: Rules) -> BinaryVersions {
+    pub(in crate::node) fn new(own_rules: Rules) -> BinaryVersions {
         BinaryVersions { own: own_rules, ..BinaryVersions::default() }
     }
 
@@ -158,8 +158,8 @@ impl BinaryVersions {
         &mut self,
         machine: &dyn StateMachine,
     ) -> Result<(), StartError> {
-        let encode_result =
-            calls::freeze(machine).and_then(|frozen_copy| read_back::encode(|| frozen_copy.state.write()));
+        let encode_result = calls::freeze(machine)
+            .and_then(|frozen_copy| read_back::catch_encoding_panic(|| frozen_copy.state.write()));
         let encoded_state = encode_result.map_err(|RestoreError(reason)| StartError::InitialState(reason))?;
         self.initial_state_hash = Some(xxh3_64(&encoded_state));
         Ok(())
@@ -247,7 +247,7 @@ impl BinaryVersions {
 
     /// Returns whether a message must be ignored, because its sender acts as a member but has another state machine or another
     /// initial state, or has not introduced itself yet. A mismatch is reported to the operator.
-    pub(in crate::node) fn must_drop_as_mismatched(
+    pub(in crate::node) fn must_ignore_as_mismatched(
         &mut self,
         cx: &mut Context,
         from: NodeId,
@@ -258,10 +258,10 @@ impl BinaryVersions {
             PeerMessage::Formation(formation_message) if formation_message.standing().is_bootstrapping()
         );
         let Some(binary) = self.peer_binaries.get(&from) else {
-            return is_bootstrapping_peer && self.must_drop_until_introduced(cx, from);
+            return is_bootstrapping_peer && self.must_ignore_until_introduced(cx, from);
         };
-        let acts_as_member = is_between_members(message) || matches!(message, PeerMessage::Formation(_));
-        let is_mismatched = !binary.rules.is_same_machine(&self.own)
+        let acts_as_member = is_members_only(message) || matches!(message, PeerMessage::Formation(_));
+        let is_mismatched = !binary.rules.is_same_state_machine(&self.own)
             || (is_bootstrapping_peer && self.has_other_initial_state(cx, binary));
         if !acts_as_member || !is_mismatched {
             return false;
@@ -272,7 +272,7 @@ impl BinaryVersions {
         }
         let binary = self.peer_binaries.get_mut(&from).expect("it was found above");
         let is_new_mismatch =
-            binary.last_ignored_at.is_none_or(|at| cx.now.saturating_since(at) > PROBLEM_TTL);
+            binary.last_ignored_at.is_none_or(|at| cx.now.saturating_since(at) > MISMATCH_REPORT_TTL);
         binary.last_ignored_at = Some(cx.now);
         if binary.next_request_at <= cx.now {
             // The node may have been restarted with another binary, whose introduction was lost.
@@ -289,7 +289,7 @@ impl BinaryVersions {
 
     /// Returns whether to ignore a message from a bootstrapping peer whose initial state is unknown. If so, counts the message and
     /// requests the peer's introduction.
-    fn must_drop_until_introduced(&mut self, cx: &mut Context, from: NodeId) -> bool {
+    fn must_ignore_until_introduced(&mut self, cx: &mut Context, from: NodeId) -> bool {
         if self.bootstrap_state_hash(cx).is_none() || self.ignored_counts.len() >= NODES_MAX {
             return false;
         }
@@ -322,11 +322,11 @@ impl BinaryVersions {
 
     /// Describes, for operators, a peer with another state machine or another initial state, if there is one.
     pub(in crate::node) fn mismatch_refusal(&self, cx: &Context) -> Option<Refusal> {
-        let is_recent = |at: Instant| cx.now.saturating_since(at) <= PROBLEM_TTL;
+        let is_recent = |at: Instant| cx.now.saturating_since(at) <= MISMATCH_REPORT_TTL;
         let has_cluster = cx.raft.is_some();
         // A node without a cluster may be waiting for that peer, so the mismatch is a problem even without a recent message.
         let has_mismatch_to_report = |binary: &PeerBinary| {
-            !binary.rules.is_same_machine(&self.own)
+            !binary.rules.is_same_state_machine(&self.own)
                 && (!has_cluster || binary.last_ignored_at.is_some_and(is_recent))
         };
         if let Some((peer, binary)) =
@@ -347,13 +347,13 @@ impl BinaryVersions {
         if self.own.name().is_none() || cx.metadata().feature_level() < MACHINE_VERSIONS {
             return Compatibility::Compatible;
         }
-        let Some(binary) = self.current_binary(node) else {
+        let Some(binary) = self.up_to_date_binary_of(node) else {
             self.request_introduction(cx, node);
             return Compatibility::Unknown;
         };
         // The joiner must support the active version, and any that is appended but not active yet.
         let mut required_versions = cx.cluster_state.rules().into_iter().chain(&self.last_appended_rules);
-        let check_result = if binary.rules.is_same_machine(&self.own) {
+        let check_result = if binary.rules.is_same_state_machine(&self.own) {
             required_versions.try_for_each(|required_rules| binary.rules.check(required_rules))
         } else {
             Err(OtherRules::name_mismatch(&self.own, &binary.rules))
@@ -400,10 +400,10 @@ impl BinaryVersions {
         if node == cx.config.id {
             return Some(&self.own);
         }
-        self.current_binary(node).map(|binary| &binary.rules)
+        self.up_to_date_binary_of(node).map(|binary| &binary.rules)
     }
 
-    fn current_binary(&self, node: NodeId) -> Option<&PeerBinary> {
+    fn up_to_date_binary_of(&self, node: NodeId) -> Option<&PeerBinary> {
         let binary = self.peer_binaries.get(&node)?;
         if binary.may_be_outdated { None } else { Some(binary) }
     }
@@ -437,7 +437,8 @@ impl BinaryVersions {
     /// Returns whether this leader may append commands. In a new cluster, it first activates the latest version that it can. A
     /// binary without version 1 waits without a time limit until a version that it supports is active.
     pub(in crate::node) fn may_append_commands(&self, cx: &Context) -> bool {
-        self.own.versions().contains(&cx.cluster_state.version()) && !self.is_activating_initial_versions(cx)
+        self.own.versions().contains(&cx.cluster_state.active_version())
+            && !self.is_activating_initial_versions(cx)
     }
 
     /// Returns whether the leader of a new cluster still has versions to activate before the first command.
@@ -460,7 +461,7 @@ impl BinaryVersions {
 
     /// Checks that this binary supports the version that was active when a snapshot was taken.
     pub(in crate::node) fn check_snapshot(&self, snapshot: &raft::Snapshot) -> Result<(), OtherRules> {
-        match ClusterState::rules_in(&snapshot.state) {
+        match ClusterState::active_rules_in(&snapshot.state) {
             Ok(Some(active_rules)) => self.own.check(&active_rules),
             // The snapshot has commands from before any version was activated.
             Ok(None) if snapshot.at != BIRTH => self.own.check_replay(None),

@@ -275,7 +275,7 @@ fn state_machine_can_be_renamed() {
 
 #[test]
 fn binary_without_version_1_accepts_an_unversioned_snapshot_only_if_it_is_the_initial_one() {
-    let versions = BinaryVersions::start(Rules::new("store", 2..=2));
+    let versions = BinaryVersions::new(Rules::new("store", 2..=2));
     let mut snapshot = formed().snapshot.unwrap();
     assert_eq!(versions.check_snapshot(&snapshot), Ok(()));
     snapshot.at.index = BIRTH.index.next();
@@ -312,10 +312,10 @@ fn full_table_of_binaries_ignores_new_nodes_but_updates_known_ones() {
 #[test]
 fn founder_awaits_a_bounded_number_of_introductions() {
     let mut node = start(Durable::default(), Instant::ORIGIN);
-    let versions = &mut node.core.state.binary_versions;
+    let versions = &mut node.core.parts.binary_versions;
     versions.ignored_counts = (4..).take(NODES_MAX - 1).map(|other| (id(other), 1)).collect();
     assert_eq!(
-        [2, 3].map(|other| versions.must_drop_until_introduced(&mut node.core.cx, id(other))),
+        [2, 3].map(|other| versions.must_ignore_until_introduced(&mut node.core.cx, id(other))),
         [true, false]
     );
     assert_eq!(versions.ignored_counts.len(), NODES_MAX);

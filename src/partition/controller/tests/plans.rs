@@ -329,7 +329,7 @@ fn rejected_reassignment_of_an_operator_does_not_stop_a_drain() {
 #[test]
 fn plan_never_leaves_fewer_replicas_than_min_isr() {
     let mut world = World::new(3, 4);
-    world.metadata.keep_only(world.index, id(1), &"node1:9093".parse().unwrap());
+    world.metadata.keep_only_survivor(world.index, id(1), &"node1:9093".parse().unwrap());
     world.die(3);
     world.pass(SECOND * 10);
     assert_eq!(world.active(), BTreeSet::from([1, 2]));
@@ -363,18 +363,18 @@ fn a_plan_is_carried_out_part_by_part() {
 #[test]
 fn plan_computed_by_driver_runs_only_if_still_needed() {
     let mut world = World::new(5, 20);
-    world.controller.delegate_searches();
+    world.controller.delegate_repair_searches();
     drain(&mut world, 5, true);
     world.pass(SECOND * 30);
     assert_eq!(world.metadata.last_plan(), None, "no search has run");
-    let search = world.controller.take_search(&world.metadata).unwrap();
-    assert!(world.controller.take_search(&world.metadata).is_none(), "one is under way");
+    let search = world.controller.take_repair_search(&world.metadata).unwrap();
+    assert!(world.controller.take_repair_search(&world.metadata).is_none(), "one is under way");
     drain(&mut world, 5, false);
     drain(&mut world, 4, true);
     world.controller.handle_repairs(search.run());
     world.pass(SECOND);
     assert_eq!(world.metadata.last_plan(), None, "another node is to be relieved now");
-    let search = world.controller.take_search(&world.metadata).unwrap();
+    let search = world.controller.take_repair_search(&world.metadata).unwrap();
     world.controller.handle_repairs(search.run());
     world.pass(SECOND * 60);
     assert_eq!((world.holds(4), world.metadata.plan()), (0, None));

@@ -8,7 +8,7 @@ use crate::partition::spread::Racks;
 /// Returns a cluster whose node 1 has survived with all partitions. Nodes 2 to 4 are about to register.
 fn survivor(partitions: u32) -> World {
     let mut world = World::new(3, partitions);
-    world.metadata.keep_only(world.index, id(1), &"node1:9093".parse().unwrap());
+    world.metadata.keep_only_survivor(world.index, id(1), &"node1:9093".parse().unwrap());
     world.controller.enable_disk_queries();
     world.arrive(4);
     world
@@ -30,7 +30,7 @@ fn in_racks(racks: &str) -> World {
 fn set_factor(world: &mut World, replicas: u16) {
     let (topic, record) = world.metadata.topic_named("t").unwrap();
     world.metadata.apply_factor_change(FactorChange { topic, version: record.version, replicas });
-    world.controller.restart_search(world.now);
+    world.controller.restart_repair_search(world.now);
 }
 
 fn drain(world: &mut World, node: u64) {

@@ -170,9 +170,9 @@ fn restored_state_behaves_identically_and_corruption_is_detected() {
 fn partition_with_exhausted_epoch_is_invalid() {
     let world = World::new(3);
     let mut partition = world.partition().clone();
-    assert_eq!(partition.check(2, |_| true), Ok(()));
+    assert_eq!(partition.check_invariants(2, |_| true), Ok(()));
     partition.epoch = PartitionEpoch::new(u64::MAX);
-    assert_eq!(partition.check(2, |_| true), Err("its epoch exceeds the maximum"));
+    assert_eq!(partition.check_invariants(2, |_| true), Err("its epoch exceeds the maximum"));
 }
 
 #[test]

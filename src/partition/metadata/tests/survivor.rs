@@ -7,7 +7,7 @@ impl World {
     /// All others are gone for good.
     fn survive(&mut self, survivor: u64) {
         let address: PeerName = format!("node{survivor}:9093").parse().unwrap();
-        self.metadata.keep_only(LogIndex::new(1 << 40), id(survivor), &address);
+        self.metadata.keep_only_survivor(LogIndex::new(1 << 40), id(survivor), &address);
         assert_eq!(self.metadata.check(), Ok(()));
         let others = |node: &&NodeId| **node != id(survivor);
         for (place, partition) in self.metadata.all_partitions() {

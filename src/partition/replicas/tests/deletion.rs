@@ -22,7 +22,10 @@ impl World {
     }
 
     fn tombstone_logs(&self) -> usize {
-        self.hosts.values().filter(|host| host.disk.get(self.partition(0).tombstones()).is_some()).count()
+        self.hosts
+            .values()
+            .filter(|host| host.disk.get(self.partition(0).tombstone_log_id()).is_some())
+            .count()
     }
 }
 

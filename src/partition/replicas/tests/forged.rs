@@ -15,7 +15,7 @@ impl World {
         let partition = self.partition(0);
         let (leader, fetch) = self.follower().replica(partition).unwrap().fetch().unwrap();
         let delivery = Delivery { partition, fetched: Fetched { fetch, answer }, records: Vec::new() };
-        self.follower().handle_delivery(leader, delivery);
+        self.follower().handle_fetch_response(leader, delivery);
     }
 }
 

@@ -4,7 +4,7 @@ use core::time::Duration;
 
 use super::*;
 use crate::base::flow;
-use crate::partition::log::{BATCHES_PER_READ, Read};
+use crate::partition::log::{BATCHES_PER_READ_MAX, Read};
 
 /// A partition with three batches that only the disk has, and so many consumers that begin at the start.
 fn behind(consumers: u64) -> World {
@@ -151,7 +151,7 @@ fn deletion_reaches_the_start_of_an_unreadable_batch() {
     let partition = world.partition(0);
     let request_id = RequestId::new(100);
     let leader = &mut world.hosts.get_mut(&id(1)).unwrap().replicas;
-    leader.delete(world.now, partition, request_id, Offset::new(2)).unwrap();
+    leader.handle_delete_request(world.now, partition, request_id, Offset::new(2)).unwrap();
     let [(read, _)] = reads(&mut world)[..] else { panic!("one read") };
     world.hosts.get_mut(&id(1)).unwrap().replicas.handle_read_failure(read);
     world.sleep(1000);
@@ -161,7 +161,7 @@ fn deletion_reaches_the_start_of_an_unreadable_batch() {
 
 #[test]
 fn leader_gathers_a_limited_number_of_batches_for_a_follower_without_exchanges() {
-    let limit = BATCHES_PER_READ / 2;
+    let limit = BATCHES_PER_READ_MAX / 2;
     for (count, further_reads) in [(limit - 1, 1), (limit, 0)] {
         let mut world = World::new(1, Settings { tail_bytes: 0, ..Settings::default() });
         world.set_followers_up(false);

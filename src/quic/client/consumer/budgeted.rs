@@ -36,7 +36,7 @@ impl Consumer {
         wait: Duration,
     ) -> Result<(Vec<Consumed>, Reservation), ConsumeFailure> {
         self.memory_share = share.clone();
-        self.check_open().await?;
+        self.fail_if_shutting_down().await?;
         // `skip_to_valid` applies only to a failure of the latest read.
         self.pending_skip = None;
         let is_leader_known = self.target.route().is_ok();
@@ -68,7 +68,7 @@ impl Consumer {
     async fn has_backlog(&self) -> Result<bool, ConsumeFailure> {
         let is_position_validated = self.is_checked();
         if is_position_validated {
-            return Ok(self.reader.offset().is_none_or(|offset| offset < self.high_watermark));
+            return Ok(self.reader.next_offset().is_none_or(|offset| offset < self.high_watermark));
         }
         // If the reader's next request is for the offsets of the log, it needs no memory yet.
         let PartitionRequest::Consume(consume) = self.reader.request(ONE_BATCH_BYTES, Duration::ZERO) else {
@@ -79,7 +79,7 @@ impl Consumer {
         if !self.target.manager.supports_exchanges() {
             return Ok(true);
         }
-        let offset = self.reader.offset();
+        let offset = self.reader.next_offset();
         // This looks up the leader epoch at the offset. If a record is there, the answer has one batch header, and no records.
         let question = Question::Epoch(Consume { from: offset.unwrap_or_default(), ..consume });
         // The request must not tie the consumer to this topic, which may be recreated before its first read.

@@ -23,7 +23,7 @@ use crate::base::id::{Offset, PartitionId};
 use crate::base::primitives::{saturating_u32, to_u64};
 use crate::client::Unanswered;
 use crate::node::protocol::request::Direction;
-use crate::partition::log::BATCHES_PER_READ;
+use crate::partition::log::BATCHES_PER_READ_MAX;
 use crate::partition::replica::io::Batch;
 use crate::partition::replicas::exchange::Question;
 use crate::partition::replicas::io::{Answer, Consume};
@@ -123,8 +123,11 @@ impl Fetcher {
                 return Ok(self.take_current_request().into_outcome());
             }
         }
-        let request =
-            self.current_request.insert(begin_read(target, ExpectedLog::partition(partition_id), question));
+        let request = self.current_request.insert(begin_read(
+            target,
+            ExpectedLog::of_partition(partition_id),
+            question,
+        ));
         wait_for_read(target, request).await?;
         Ok(self.take_current_request().into_outcome())
     }
@@ -183,7 +186,7 @@ impl Fetcher {
         if fetched_end_offset >= high_watermark {
             return;
         }
-        let link = target.manager.exchanges().link(Direction::Read, &route.address);
+        let link = target.manager.exchanges().link_to(Direction::Read, &route.address);
         let window_bytes = link.window_bytes();
         let range_size = RangeSize::estimate(fetched_batches, window_bytes);
         let mut range_start = match self.prefetches.back() {
@@ -201,7 +204,7 @@ impl Fetcher {
             let range_end = range_start.plus(range_size.record_count).min(high_watermark);
             let request = begin_read(
                 target,
-                ExpectedLog::partition(Some(route.partition)),
+                ExpectedLog::of_partition(Some(route.partition)),
                 range_question(range_start, range_end, range_size.bytes),
             );
             self.prefetches.push_back(Prefetch { request, range_end, reservation });
@@ -226,7 +229,7 @@ impl RangeSize {
         let mean_batch_records = total_records.div_ceil(to_u64(fetched_batches.len()));
         let desired_range_bytes = window_bytes / CHUNKS_PER_WINDOW / HEADROOM_FACTOR;
         let batch_count =
-            (desired_range_bytes / mean_batch_bytes).clamp(1, BATCHES_PER_READ / HEADROOM_FACTOR);
+            (desired_range_bytes / mean_batch_bytes).clamp(1, BATCHES_PER_READ_MAX / HEADROOM_FACTOR);
         RangeSize {
             bytes: batch_count * mean_batch_bytes,
             record_count: to_u64(batch_count) * mean_batch_records,

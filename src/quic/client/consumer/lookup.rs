@@ -48,7 +48,7 @@ impl Consumer {
     /// Fails like [`Consumer::next`]: with [`PartitionError::TopicReplaced`] if the consumer's position belongs to another topic
     /// or cluster, and with [`ConsumeFailure::TooLate`] for as long as a new leader does not know the high watermark.
     pub async fn offsets(&mut self) -> Result<Offsets, ConsumeFailure> {
-        offsets_of(self.request(Question::Plain(PartitionRequest::Offsets)).await?)
+        into_offsets(self.ask_leader(Question::Plain(PartitionRequest::Offsets)).await?)
     }
 
     /// Returns an offset from which the consumer gets all records that were written at or after `time`.
@@ -81,7 +81,7 @@ impl Consumer {
         // With `Question::Search`, the leader narrows the range to bisect. The feature level of batch fencing introduced it, too.
         let can_search = self.target.manager.supports_batch_fencing();
         let search_range = if can_search {
-            offsets_of(self.request(Question::Search(earliest_timestamp)).await?)?
+            into_offsets(self.ask_leader(Question::Search(earliest_timestamp)).await?)?
         } else {
             self.offsets().await?
         };
@@ -121,7 +121,7 @@ impl Consumer {
                 // Only the leader may answer.
                 from_anybody: false,
             };
-            match self.request(Question::Plain(PartitionRequest::Consume(consume))).await {
+            match self.ask_leader(Question::Plain(PartitionRequest::Consume(consume))).await {
                 Ok(Answer::Consumed { batches, .. }) if !batches.is_empty() => {
                     // The batch contains `middle`. The `min` and `max` make the range shrink even if it does not.
                     let batch = &batches[0];
@@ -174,7 +174,7 @@ impl Consumer {
             None => self.validate_position().await?,
         };
         loop {
-            match self.request_in_epoch(validated_epoch, Question::Delete(offset)).await {
+            match self.ask_leader_in_epoch(validated_epoch, Question::Delete(offset)).await {
                 // The leader has changed, so validate the position against the log of the new one.
                 Err(ConsumeFailure::Refused(fenced_error @ PartitionRequestError::EpochFenced { .. })) => {
                     if client.now() >= deadline {
@@ -184,7 +184,7 @@ impl Consumer {
                 }
                 result => {
                     let answer = result.map_err(map_closed_to_timeout)?;
-                    return Ok(offsets_of(answer)?.start);
+                    return Ok(into_offsets(answer)?.start);
                 }
             }
         }
@@ -198,7 +198,7 @@ impl Consumer {
         let has_no_record_to_compare = position.has_no_epochs() || position.offset().value() == 0;
         if has_no_record_to_compare {
             // This probe only checks that the topic and the cluster are still the same. Its answer does not matter.
-            return match self.request(Question::Epoch(Consume::LOG_START_PROBE)).await {
+            return match self.ask_leader(Question::Epoch(Consume::LOG_START_PROBE)).await {
                 Ok(_) | Err(ConsumeFailure::Refused(PartitionRequestError::OutOfRange { .. })) => Ok(None),
                 Err(failure) => Err(failure),
             };
@@ -228,19 +228,19 @@ impl Consumer {
     }
 
     /// Sends a request to the current leader, whatever its epoch.
-    async fn request(&mut self, question: Question) -> Result<Answer, ConsumeFailure> {
-        self.request_in_epoch(None, question).await
+    async fn ask_leader(&mut self, question: Question) -> Result<Answer, ConsumeFailure> {
+        self.ask_leader_in_epoch(None, question).await
     }
 
     /// Sends a request to the partition's leader. If `epoch` is set, a leader of any other epoch refuses it.
     ///
     /// Fails if the topic or the cluster is not the one that the consumer has read.
-    async fn request_in_epoch(
+    async fn ask_leader_in_epoch(
         &mut self,
         epoch: Option<LeaderEpoch>,
         question: Question,
     ) -> Result<Answer, ConsumeFailure> {
-        self.check_open().await?;
+        self.fail_if_shutting_down().await?;
         let expected_partition_id = self.known_partition_id();
         let expected_log = ExpectedLog { partition: expected_partition_id, epoch };
         if let Ok(route) = self.target.route()
@@ -299,7 +299,7 @@ fn high_watermark_unknown_error() -> ConsumeFailure {
     ConsumeFailure::TooLate(PartitionRequestError::NotAvailable.to_string())
 }
 
-fn offsets_of(answer: Answer) -> Result<Offsets, ConsumeFailure> {
+fn into_offsets(answer: Answer) -> Result<Offsets, ConsumeFailure> {
     match answer {
         Answer::Offsets { start, high_watermark, end, followers } => {
             Ok(Offsets { start, high_watermark, end, followers })

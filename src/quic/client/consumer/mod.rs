@@ -350,7 +350,7 @@ impl Consumer {
         wait: Duration,
         decode: DecodeBatch<T>,
     ) -> Result<Vec<T>, ConsumeFailure> {
-        self.check_open().await?;
+        self.fail_if_shutting_down().await?;
         self.pending_skip = None;
         loop {
             if let Some(items) = self.read_step(bytes_max, wait, decode).await? {
@@ -359,8 +359,8 @@ impl Consumer {
         }
     }
 
-    async fn check_open(&self) -> Result<(), PartitionError> {
-        Ok(self.target.manager.client().fail_if_reached(Stage::Stopping).await?)
+    async fn fail_if_shutting_down(&self) -> Result<(), PartitionError> {
+        Ok(self.target.manager.client().fail_if_shutdown_reached(Stage::Stopping).await?)
     }
 
     /// Returns the reader's next request, in the form that suits the position and the cluster's feature level.
@@ -370,7 +370,7 @@ impl Consumer {
             return Question::Plain(PartitionRequest::Offsets);
         };
         // If the reader has no position, or reads a record before its position, it only wants that record's leader epoch.
-        let needs_only_epoch = self.reader.offset().is_none_or(|offset| consume.from < offset);
+        let needs_only_epoch = self.reader.next_offset().is_none_or(|offset| consume.from < offset);
         if needs_only_epoch {
             return Question::Epoch(consume);
         }
@@ -378,7 +378,7 @@ impl Consumer {
             && self.target.manager.supports_exchanges()
         {
             let window_bytes =
-                self.target.manager.exchanges().link(Direction::Read, &route.address).window_bytes();
+                self.target.manager.exchanges().link_to(Direction::Read, &route.address).window_bytes();
             consume.bytes = consume.bytes.min(saturating_u32(window_bytes));
             // A backlog is read as a range, so that the leader can serve the consumers at the end of the log first.
             if self.is_checked() && consume.from < self.high_watermark {
@@ -399,7 +399,7 @@ impl Consumer {
         let consume_request = question.as_consume().copied();
         // A reader with a position detects a recreated topic itself.
         let expected_partition = if self.position().is_none() { self.partition_id } else { None };
-        let validated_offset = if self.is_checked() { self.reader.offset() } else { None };
+        let validated_offset = if self.is_checked() { self.reader.next_offset() } else { None };
         let RequestOutcome { route, cluster_id, result } =
             self.fetcher.fetch(&self.target, expected_partition, question, validated_offset).await?;
         let (route, mut answer) = match (route, result) {
@@ -476,7 +476,7 @@ impl Consumer {
     ) -> Result<Vec<T>, ConsumeFailure> {
         let mut items = Vec::new();
         let Ok(Answer::Consumed { batches, .. }) = answer else { return Ok(items) };
-        let Some(next_offset) = self.reader.offset() else { return Ok(items) };
+        let Some(next_offset) = self.reader.next_offset() else { return Ok(items) };
         let first_new_index = batches.partition_point(|batch| batch.end() <= next_offset);
         for index in first_new_index..batches.len() {
             match decode(&self.target.manager, &batches[index], next_offset, &mut items) {
@@ -540,7 +540,7 @@ impl Consumer {
     /// Updates the client's metadata with a linearizable read.
     async fn refresh_metadata(&self) -> Result<(), ConsumeFailure> {
         let result = self.target.manager.refresh().await;
-        self.check_open().await?;
+        self.fail_if_shutting_down().await?;
         result.map_err(|error| match error.denial() {
             Some(_) => PartitionError::from(error).into(),
             None => ConsumeFailure::TooLate(error.to_string()),
@@ -570,7 +570,7 @@ impl Consumer {
             let request =
                 Request::Ask { partition: route.partition, epoch: Some(route.epoch), ask: partition_request };
             let deadline = Instant::now() + FETCH_WAIT + client.request_timeout();
-            let reply = client.attempt(&address, request, deadline).await;
+            let reply = client.request_once(&address, request, deadline).await;
             // `Told` is the reply to `Ask`.
             if let Ok(Reply::Told(Ok(answer))) = reply
                 && matches!(&answer, Answer::Consumed { batches, .. } if !batches.is_empty())

@@ -44,7 +44,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
             // A member that was evicted because its application hangs keeps reporting its lag.
             let keeps_lag = is_evicted(&shared, &state) && !state.is_closing;
             if !keeps_lag {
-                state.lags.clear();
+                state.lag_tracker.clear();
             }
             // A commit that still waits for its result fails with the session.
             if state.commit_result.is_none() {
@@ -85,11 +85,11 @@ fn is_evicted(shared: &Shared, state: &State) -> bool {
 /// Takes part in the group for one session.
 async fn run_session(shared: &Arc<Shared>) -> Result<(), GroupFailure> {
     let lease_lifetime = shared.options.settings.lifetime;
-    let lease_result = shared.positions.unprefixed_client().lease(lease_lifetime).await;
+    let lease_result = shared.group_positions.unprefixed_client().lease(lease_lifetime).await;
     let lease = lease_result.inspect_err(|error| shared.report_failure(error.clone().into()))?;
-    shared.state().lags.clear();
-    let manager = &shared.positions.manager;
-    let topic = &shared.positions.topic;
+    shared.state().lag_tracker.clear();
+    let manager = &shared.group_positions.manager;
+    let topic = &shared.group_positions.topic;
     // If the topic is unknown, any count will do, because `drive` fails at once.
     let partition_count = manager.partitions(topic).unwrap_or(1);
     let memory_share = manager.memory_share(partition_count);
@@ -128,7 +128,7 @@ impl SessionDriver<'_> {
     /// Joins the group, and feeds its state machine with inputs and timeouts until the session ends.
     async fn drive(&mut self) -> Result<(), GroupFailure> {
         let shared = self.shared;
-        let group_positions = &shared.positions;
+        let group_positions = &shared.group_positions;
         let client = group_positions.unprefixed_client();
         let read_partition_count = || group_positions.manager.partitions(&group_positions.topic);
         let mut partition_count = read_partition_count()?;
@@ -210,7 +210,7 @@ impl SessionDriver<'_> {
             }
             GroupOutput::Transact(transaction) => {
                 self.tasks.spawn(boxed(async move {
-                    session.transact_prefixed(&transaction).await.map(GroupInput::Transacted)
+                    session.transact_with_full_keys(&transaction).await.map(GroupInput::Transacted)
                 }));
             }
             GroupOutput::Watch(key_range, after_index) => {
@@ -241,7 +241,7 @@ impl SessionDriver<'_> {
                 }
             }
             GroupOutput::Stop(partition_number) => {
-                state.lags.remove(partition_number);
+                state.lag_tracker.remove(partition_number);
                 if let Some(reader) = self.readers.remove(&partition_number) {
                     reader.task.abort();
                 }

@@ -147,7 +147,7 @@ impl GroupConsumer {
         // Fetches the current metadata, and fails if it lacks the topic.
         positions.manager.refresh().await?;
         positions.manager.partitions(&positions.topic)?;
-        positions.unprefixed_client().require_store().await?;
+        positions.unprefixed_client().require_kv_store().await?;
         if options.settings.begins_at_end {
             positions.initialize_at_end().await?;
         }
@@ -160,10 +160,10 @@ impl GroupConsumer {
             last_polled_at: Some(positions.manager.client().now()),
             has_lost_progress: false,
             delivered_positions: SortedMap::new(),
-            lags: LagTracker::new(group, &positions.topic),
+            lag_tracker: LagTracker::new(group, &positions.topic),
         });
         let shared = Arc::new(Shared {
-            positions,
+            group_positions: positions,
             options,
             state,
             task_wakeup: Notify::new(),
@@ -203,7 +203,7 @@ impl GroupConsumer {
 
     /// Finishes the previous records, and waits for the next ones. Returns `None` only with [`AtEnd::Return`].
     async fn receive(&mut self, at_end: AtEnd) -> Result<Option<GroupRecords>, GroupFailure> {
-        self.shared.check_open().await?;
+        self.shared.fail_if_shutting_down().await?;
         if let Some(Member { group, .. }) = &mut self.shared.state().member {
             // After a partial finish or commit, `put_back` requeues the remaining records, so that they are delivered again.
             let had_unfinished_records = group.has_work();
@@ -277,7 +277,7 @@ impl GroupConsumer {
     /// that `poll_interval_max` has evicted keeps its last lag.
     #[must_use]
     pub fn lag(&self) -> BTreeMap<u32, u64> {
-        self.shared.state().lags.to_map()
+        self.shared.state().lag_tracker.to_map()
     }
 
     /// Commits the position after all records returned so far, including those of the last call.
@@ -334,7 +334,7 @@ impl GroupConsumer {
         }
         let shared = &self.shared;
         let last_call_had_records = self.last_call_had_records;
-        shared.check_open().await?;
+        shared.fail_if_shutting_down().await?;
         // The namespace adds the client's key prefix to the transaction, and removes it from the result.
         let namespace = &shared.client().namespace;
         let mut prefixed_changes = namespace.transaction(changes);
@@ -451,7 +451,7 @@ fn poll_records(
     state.has_lost_progress = false;
     if let Some(GroupRecords { position, .. }) = &records {
         let partition_number = position.partition().number;
-        state.lags.on_delivered(partition_number, position.offset());
+        state.lag_tracker.on_delivered(partition_number, position.offset());
         state.delivered_positions.insert(partition_number, position.clone());
     }
     Poll::Ready(Ok(records))
@@ -513,7 +513,7 @@ mod tests {
             let member = member().await;
             member.shared.state().has_lost_progress = true;
             if is_closed {
-                member.shared.positions.manager.client().close();
+                member.shared.group_positions.manager.client().close();
             }
             assert_eq!(member.close().await, Err(expected));
         }

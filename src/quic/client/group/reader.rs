@@ -89,7 +89,7 @@ impl PartitionReader {
                     None => position.offset(),
                 };
                 let high_watermark = consumer.high_watermark().max(position.offset());
-                state.lags.on_read(self.partition_number, next_offset, high_watermark);
+                state.lag_tracker.on_read(self.partition_number, next_offset, high_watermark);
                 let batch = GroupRecords { records, position: position.clone(), token: self.fencing_token };
                 self.shared.handle_input(&mut state, GroupInput::Read(batch));
             }
@@ -117,7 +117,7 @@ impl PartitionReader {
                     Some(offset) => offset.max(log_offsets.start),
                     None => log_offsets.start,
                 };
-                self.shared.state().lags.on_high_watermark(
+                self.shared.state().lag_tracker.on_high_watermark(
                     self.partition_number,
                     start_offset,
                     log_offsets.high_watermark,
@@ -133,16 +133,16 @@ impl PartitionReader {
 
     /// Creates a consumer at `position`, or at the start of the log if it is `None`.
     fn new_consumer(&self, position: Option<RecordPosition>) -> Consumer {
-        let manager = self.shared.positions.manager.clone();
-        let topic = &self.shared.positions.topic;
+        let manager = self.shared.group_positions.manager.clone();
+        let topic = &self.shared.group_positions.topic;
         match position {
             Some(position) => Consumer::resume(manager, topic, position),
-            None => Consumer::new(manager, topic, self.partition_number, self.start_of_unread_log()),
+            None => Consumer::new(manager, topic, self.partition_number, self.default_start()),
         }
     }
 
     /// Returns where to start in a log of which the group has read nothing.
-    fn start_of_unread_log(&self) -> StartAt {
+    fn default_start(&self) -> StartAt {
         if self.shared.options.stops_at_deletion {
             // Unlike `Earliest`, offset 0 fails if records were deleted.
             StartAt::Offset(Offset::new(0))
@@ -219,9 +219,12 @@ impl PartitionReader {
         };
         let is_topic_recreated = discontinuity == Discontinuity::Replaced;
         if is_topic_recreated {
-            consumer.seek(self.start_of_unread_log());
+            consumer.seek(self.default_start());
         }
-        tracing::warn!("partition {partition_number} of topic {}: {discontinuity}", shared.positions.topic);
+        tracing::warn!(
+            "partition {partition_number} of topic {}: {discontinuity}",
+            shared.group_positions.topic
+        );
         shared.events.send(GroupEvent::WentOn(partition_number, discontinuity));
         true
     }

@@ -26,7 +26,7 @@ use crate::quic::client::lifecycle::Stage;
 /// What the application's handle and the background task of a group member both use.
 pub(super) struct Shared {
     /// Access to the group's committed positions, and to the topic and the partition manager.
-    pub(super) positions: GroupPositions,
+    pub(super) group_positions: GroupPositions,
     pub(super) options: GroupOptions,
     pub(super) state: Mutex<State>,
     /// Wakes the background task after the application has changed `state`.
@@ -55,7 +55,7 @@ pub(super) struct State {
     /// Position after the last records that were delivered to the application in any session, by partition number.
     pub(super) delivered_positions: SortedMap<u32, RecordPosition>,
     /// The consumer lag of each partition.
-    pub(super) lags: LagTracker,
+    pub(super) lag_tracker: LagTracker,
 }
 
 /// The membership in the group during one session.
@@ -85,7 +85,7 @@ impl Shared {
     }
 
     pub(super) fn client(&self) -> &Client {
-        self.positions.manager.client()
+        self.group_positions.manager.client()
     }
 
     pub(super) fn now(&self) -> Instant {
@@ -93,8 +93,8 @@ impl Shared {
     }
 
     /// Fails if the client has begun to shut down, which makes the member leave its group.
-    pub(super) async fn check_open(&self) -> Result<(), GroupFailure> {
-        Ok(self.client().fail_if_reached(Stage::Draining).await?)
+    pub(super) async fn fail_if_shutting_down(&self) -> Result<(), GroupFailure> {
+        Ok(self.client().fail_if_shutdown_reached(Stage::Draining).await?)
     }
 
     /// Returns the time at which the member is evicted if the application does not poll again.

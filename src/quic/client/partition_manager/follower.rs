@@ -69,7 +69,7 @@ impl MetadataFollower {
                 Ok(Some(changes)) => self.apply_commands(changes),
                 // The node no longer has the commands, so a full copy is needed.
                 Ok(None) => match self.client.metadata().await {
-                    Ok((applied_index, metadata)) => self.replace(applied_index, metadata),
+                    Ok((applied_index, metadata)) => self.replace_local_copy(applied_index, metadata),
                     Err(_) => sleep(RETRY_DELAY).await,
                 },
                 Err(_) => sleep(RETRY_DELAY).await,
@@ -85,7 +85,7 @@ impl MetadataFollower {
         if self.ring_size.get().is_none() && feature_level >= CONFIGURABLE_RING_SIZE {
             let reply = self.client.call(|| NodeRequest::VirtualNodes.into()).await?;
             let prescribed_count: Option<u32> =
-                reply.decode_node_reply().ok_or_else(|| ClientError::unexpected(&reply))?;
+                reply.decode_node_reply().ok_or_else(|| ClientError::unexpected_answer(&reply))?;
             let ring_size = match prescribed_count {
                 Some(virtual_nodes) => RingSize::Prescribed { virtual_nodes },
                 None => RingSize::ChosenByClient,
@@ -123,7 +123,7 @@ impl MetadataFollower {
     }
 
     /// Replaces the local copy with a full one, if that is newer.
-    pub(super) fn replace(&self, applied_index: LogIndex, metadata: Metadata) {
+    pub(super) fn replace_local_copy(&self, applied_index: LogIndex, metadata: Metadata) {
         let mut local_copy = unpoisoned(self.local_copy.write());
         if applied_index > local_copy.applied_index {
             if metadata != local_copy.metadata {

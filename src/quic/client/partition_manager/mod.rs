@@ -239,13 +239,13 @@ pub struct PartitionManager {
     settings: PartitionSettings,
     follower_task: JoinHandle<()>,
     /// Holds the local copy of the metadata. A clone, which shares that copy, runs in `follower_task` and updates it.
-    follower: MetadataFollower,
+    metadata_follower: MetadataFollower,
     /// Time at which the last successful refresh began; `None` before the first. A refresh in progress holds the lock.
     last_refresh_began_at: tokio::sync::Mutex<Option<Instant>>,
     /// Batches the requests of all producers and consumers into one *exchange* for each node and direction.
     exchanges: Exchanges,
     /// The memory for records that consumers have read, and that the application has not taken yet.
-    budget: Budget,
+    memory_budget: Budget,
     /// The decoders of opaque batches, by format.
     decoders: RwLock<SortedMap<u8, Arc<Decoder>>>,
 }
@@ -289,10 +289,10 @@ impl PartitionManager {
             client,
             settings,
             follower_task,
-            follower,
+            metadata_follower: follower,
             last_refresh_began_at: tokio::sync::Mutex::default(),
             exchanges,
-            budget: Budget::default(),
+            memory_budget: Budget::default(),
             decoders: RwLock::default(),
         })
     }
@@ -352,7 +352,7 @@ impl PartitionManager {
             | Outcome::Same
             | Outcome::Registered(_)
             | Outcome::Planned(_)
-            | Outcome::Each(_)) => Err(ClientError::unexpected(&other).into()),
+            | Outcome::Each(_)) => Err(ClientError::unexpected_answer(&other).into()),
         }
     }
 
@@ -366,7 +366,7 @@ impl PartitionManager {
     /// Returns [`PartitionError::TopicUnknown`] if the topic does not exist, and [`Refusal::PartitionCountStale`] if a
     /// concurrent change was committed first. Otherwise fails like [`PartitionManager::create_topic`].
     pub async fn add_partitions(&self, name: &str, added_count: u32) -> Result<(), PartitionError> {
-        let client = self.begin_change_and_refresh().await?;
+        let client = self.begin_operation_and_refresh().await?;
         let topic_unknown = || PartitionError::TopicUnknown(name.to_owned());
         let partition_count_of =
             |metadata: &Metadata| metadata.topic_named(name).map(|(_, topic)| topic.partitions.len());
@@ -398,7 +398,7 @@ impl PartitionManager {
     /// Returns [`PartitionError::TopicUnknown`] if the topic does not exist, and [`Refusal::TopicVersionStale`] if a
     /// concurrent change was committed first. Otherwise fails like [`PartitionManager::create_topic`].
     pub async fn configure_topic(&self, name: &str, changes: TopicChanges) -> Result<(), PartitionError> {
-        let client = self.begin_change_and_refresh().await?;
+        let client = self.begin_operation_and_refresh().await?;
         let id_and_version =
             self.with_metadata(|metadata| metadata.topic_named(name).map(|(id, topic)| (id, topic.version)));
         let (topic_id, version) =
@@ -426,7 +426,7 @@ impl PartitionManager {
     /// Returns [`PartitionError::TopicUnknown`] if the topic does not exist. Otherwise fails like
     /// [`PartitionManager::create_topic`].
     pub async fn delete_topic(&self, name: &str) -> Result<(), PartitionError> {
-        let client = self.begin_change_and_refresh().await?;
+        let client = self.begin_operation_and_refresh().await?;
         let topic_id = self
             .with_metadata(|metadata| metadata.topic_named(name).map(|(id, _)| id))
             .ok_or_else(|| PartitionError::TopicUnknown(name.to_owned()))?;
@@ -447,7 +447,7 @@ impl PartitionManager {
     /// Fails if the cluster cannot be reached or rejects the plan. The controller cancels a partly submitted plan.
     #[doc(alias = "rebalance")]
     pub async fn start_plan(&self) -> Result<Option<PlanId>, PartitionError> {
-        let client = self.begin_change_and_refresh().await?;
+        let client = self.begin_operation_and_refresh().await?;
         let hypothetical_nodes = Vec::new();
         let changes: Vec<Change> = self.plan(hypothetical_nodes)?.changes;
         // A plan is submitted in parts. The answer to the first part assigns the ID that the others name.
@@ -479,7 +479,7 @@ impl PartitionManager {
     ///
     /// Returns [`PartitionError::NoPlan`] if there is no plan. Otherwise fails like [`PartitionManager::create_topic`].
     pub async fn cancel_plan(&self) -> Result<PlanId, PartitionError> {
-        let client = self.begin_change_and_refresh().await?;
+        let client = self.begin_operation_and_refresh().await?;
         let plan_id = self
             .with_metadata(|metadata| metadata.plan().map(|plan| plan.id))
             .ok_or(PartitionError::NoPlan)?;
@@ -496,7 +496,7 @@ impl PartitionManager {
     /// Returns [`PartitionError::NodeUnknown`] if the node has never registered. Otherwise fails like
     /// [`PartitionManager::create_topic`].
     pub async fn set_draining(&self, node: NodeId, is_draining: bool) -> Result<(), PartitionError> {
-        let client = self.begin_change_and_refresh().await?;
+        let client = self.begin_operation_and_refresh().await?;
         // The version of a node's record is the log index of its last change.
         let current_version =
             || self.with_metadata(|metadata| metadata.node(node).map(|record| record.changed));
@@ -516,7 +516,7 @@ impl PartitionManager {
     ///
     /// The copy is locked against updates during the call, so `read` must not block or call the manager.
     pub fn with_metadata<T>(&self, read: impl FnOnce(&Metadata) -> T) -> T {
-        read(&unpoisoned(self.follower.local_copy.read()).metadata)
+        read(&unpoisoned(self.metadata_follower.local_copy.read()).metadata)
     }
 
     /// Returns the number of partitions of a topic, according to the local copy.
@@ -584,7 +584,7 @@ impl PartitionManager {
     ///
     /// Fails if the ring would be too large.
     pub fn ring(&self) -> Result<HashRing, RingError> {
-        let cluster_virtual_nodes = self.follower.cluster_virtual_nodes();
+        let cluster_virtual_nodes = self.metadata_follower.cluster_virtual_nodes();
         let mut ring = HashRing::new(cluster_virtual_nodes.unwrap_or(self.settings.virtual_nodes));
         let nodes: Vec<RingNode> = self.with_metadata(|metadata| {
             let active_nodes = metadata.nodes().filter(|(_, record)| record.state == NodeState::Active);
@@ -632,7 +632,7 @@ impl PartitionManager {
     /// again. The channel closes with the client.
     #[must_use]
     pub fn subscribe(&self) -> broadcast::Receiver<MetadataEvent> {
-        self.follower.events.subscribe()
+        self.metadata_follower.events.subscribe()
     }
 
     /// Returns the current rebalance plan with its progress, or `None` if there is no plan.
@@ -691,14 +691,14 @@ impl PartitionManager {
 
     /// Waits until a condition holds, which is checked after each change of the metadata.
     pub(super) async fn wait_until(&self, condition: impl Fn() -> bool) {
-        self.follower.applied_index_signal.wait_until(|_applied_index| condition()).await;
+        self.metadata_follower.applied_index_signal.wait_until(|_applied_index| condition()).await;
     }
 
     /// Returns a share of this manager's memory, for one reader of this many partitions.
     #[doc(hidden)]
     #[must_use]
     pub fn memory_share(&self, partition_count: u32) -> MemoryShare {
-        self.budget.share(partition_count)
+        self.memory_budget.new_share(partition_count)
     }
 
     /// Returns the client that the manager uses.
@@ -733,7 +733,7 @@ impl PartitionManager {
         if !is_refreshed {
             let began_at = Instant::now();
             let (applied_index, metadata) = self.client.metadata().await?;
-            self.follower.replace(applied_index, metadata);
+            self.metadata_follower.replace_local_copy(applied_index, metadata);
             *last_refresh_began_at = Some(began_at);
         }
         Ok(())
@@ -743,7 +743,7 @@ impl PartitionManager {
     /// A graceful shutdown waits until that client is dropped.
     ///
     /// The refresh comes first because a later refusal would be ambiguous: either the copy was stale, or the command was sent twice.
-    async fn begin_change_and_refresh(&self) -> Result<Client, ClientError> {
+    async fn begin_operation_and_refresh(&self) -> Result<Client, ClientError> {
         let client = self.client.begin_compound_operation().await?;
         self.refresh().await?;
         Ok(client)
@@ -775,15 +775,17 @@ impl PartitionManager {
         let result = client.propose_metadata(command).await?;
         let command_index = result.at.index;
         // A refusal is caused by earlier entries, so the copy must include those before the caller plans again.
-        let copy_caught_up =
-            self.follower.applied_index_signal.wait_until(|applied_index| applied_index >= command_index);
+        let copy_caught_up = self
+            .metadata_follower
+            .applied_index_signal
+            .wait_until(|applied_index| applied_index >= command_index);
         // A timeout is no error: the command has been executed, and only the local copy lags.
         let _ = timeout_at(deadline, self.client.unless_closed(copy_caught_up)).await;
         match result.answer {
             // An earlier attempt of the same command can cause these refusals. Without a current copy, the caller cannot check
             // whether it has, so the outcome is unknown.
             Err(refusal @ (Refusal::TopicExists(_) | Refusal::TopicVersionStale { .. }))
-                if self.follower.applied_index_signal.get() < command_index =>
+                if self.metadata_follower.applied_index_signal.get() < command_index =>
             {
                 let reason = format!("{NO_METADATA_REASON}; the last answer was: {refusal}");
                 Err(ClientError::Unknown(reason).into())

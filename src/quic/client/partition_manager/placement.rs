@@ -1,7 +1,7 @@
 //! Changes replication factors, and asks the controller for its *moves*, which are partition reassignments.
 
 use super::PartitionManager;
-use crate::base::features::FACTOR_CHANGES;
+use crate::base::features::REPLICATION_FACTOR_CHANGES;
 use crate::client::{ClientError, PartitionError};
 use crate::node::Reply;
 use crate::node::protocol::request::NodeRequest;
@@ -26,13 +26,13 @@ impl PartitionManager {
         topic_name: &str,
         replication_factor: u16,
     ) -> Result<(), PartitionError> {
-        let client = self.begin_change_and_refresh().await?;
+        let client = self.begin_operation_and_refresh().await?;
         let Some(change) =
             self.with_metadata(|metadata| plan_factor_change(metadata, topic_name, replication_factor))?
         else {
             return Ok(());
         };
-        match client.call(|| NodeRequest::SetFactor(change).into()).await? {
+        match client.call(|| NodeRequest::SetReplicationFactor(change).into()).await? {
             // The log entry was applied, but has no effect after a concurrent change of the topic. So the metadata is checked below.
             Reply::Done { .. } => {}
             // The result of a metadata command.
@@ -44,9 +44,11 @@ impl PartitionManager {
             // A node of an earlier release does not know the request, and answers it like a query.
             Reply::Answer { .. } => {
                 let current = self.with_metadata(Metadata::feature_level);
-                return Err(Refusal::FeatureLevelTooLow { current, needed: FACTOR_CHANGES }.into());
+                return Err(
+                    Refusal::FeatureLevelTooLow { current, needed: REPLICATION_FACTOR_CHANGES }.into()
+                );
             }
-            other => return Err(ClientError::unexpected(&other).into()),
+            other => return Err(ClientError::unexpected_answer(&other).into()),
         }
         // Without fresh metadata, it is unknown whether the change has taken effect.
         self.refresh().await.map_err(|error| ClientError::Unknown(error.to_string()))?;
@@ -64,7 +66,7 @@ impl PartitionManager {
     /// Returns [`ClientError::NotUpgraded`] if the node that answers runs a release before 0.1.5. Otherwise fails like
     /// [`Client::explain`](crate::quic::Client::explain).
     pub async fn moves(&self) -> Result<MoveList, ClientError> {
-        let reply = self.client.call(|| NodeRequest::Moves.into()).await?;
+        let reply = self.client.call(|| NodeRequest::ListMoves.into()).await?;
         reply
             .decode_node_reply()
             .ok_or_else(|| ClientError::NotUpgraded("it needs release 0.1.5 on all nodes".to_owned()))

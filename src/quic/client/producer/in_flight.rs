@@ -19,7 +19,7 @@ pub(super) struct InFlightBatch {
     /// The producer ID and sequence number that the batch occupies. `None` unless the producer is idempotent.
     pub(super) producer_slot: Option<ProducerSlot>,
     /// Size of the batch when it was first sent.
-    pub(super) bytes: usize,
+    pub(super) payload_bytes: usize,
     /// The caller of each record that has not expired, in the order of the records.
     callers: VecDeque<Caller>,
     /// Number of expired records that are still in the batch. They precede those of `callers`.
@@ -32,11 +32,18 @@ impl InFlightBatch {
     pub(super) fn new(
         request: LeaderRequest,
         producer_slot: Option<ProducerSlot>,
-        bytes: usize,
+        payload_bytes: usize,
         callers: VecDeque<Caller>,
         round: Option<Arc<Round>>,
     ) -> InFlightBatch {
-        InFlightBatch { request, producer_slot, bytes, callers, expired_record_count: 0, _round: round }
+        InFlightBatch {
+            request,
+            producer_slot,
+            payload_bytes,
+            callers,
+            expired_record_count: 0,
+            _round: round,
+        }
     }
 
     /// Returns the producer ID and sequence number of the batch, if the producer is idempotent.
@@ -45,7 +52,7 @@ impl InFlightBatch {
     }
 
     /// Returns the time at which the next record expires, or `None` if all have expired.
-    pub(super) fn expires_at(&self) -> Option<Instant> {
+    pub(super) fn next_expiry_at(&self) -> Option<Instant> {
         self.callers.front().map(|caller| caller.deadline)
     }
 
@@ -83,7 +90,7 @@ impl InFlightBatch {
         let outcome = self.request.into_outcome();
         let batch_result = first_record_result(&outcome);
         if let Err(error) = &batch_result {
-            tracing::debug!("a batch of {} bytes: {error}", self.bytes);
+            tracing::debug!("a batch of {} bytes: {error}", self.payload_bytes);
         }
         notify_callers(self.callers.into_iter(), self.expired_record_count, &batch_result);
         outcome.result
@@ -152,8 +159,12 @@ mod tests {
                 Produce { acks: Acks::All, timeout: SECOND, count: 1, stamp: None, records: Bytes::new() };
             let question = Question::Plain(PartitionRequest::Produce(produce));
             let payload = Payload::of(vec![record()]);
-            let batch =
-                NewBatch { payload, predecessor: None, retry_window: SECOND, is_batch_refused: false };
+            let batch = NewBatch {
+                payload,
+                predecessor: None,
+                retry_window: SECOND,
+                was_previous_batch_refused: false,
+            };
             let request = LeaderRequest::begin_batch(&target, question, client.now() + SECOND, batch);
             let (result_sender, mut written) = oneshot::channel();
             let callers = [Caller {

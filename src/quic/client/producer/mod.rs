@@ -163,7 +163,7 @@ impl Producer {
     /// other error, it was not.
     pub async fn send(&self, record: Record) -> Result<Written, ProduceFailure> {
         let requested_partition = None;
-        self.write(requested_partition, Content::Record(record)).await
+        self.enqueue_and_await_outcome(requested_partition, Content::Record(record)).await
     }
 
     /// Writes a record to the partition with this number, regardless of its key.
@@ -172,7 +172,7 @@ impl Producer {
     ///
     /// Fails like [`Producer::send`].
     pub async fn send_to(&self, partition: u32, record: Record) -> Result<Written, ProduceFailure> {
-        self.write(Some(partition), Content::Record(record)).await
+        self.enqueue_and_await_outcome(Some(partition), Content::Record(record)).await
     }
 
     /// Writes a batch in your own format to the partition with this number, and returns the offset of its first record.
@@ -185,11 +185,11 @@ impl Producer {
     ///
     /// Fails like [`Producer::send`].
     pub async fn send_batch(&self, partition: u32, batch: OpaqueBatch) -> Result<Written, ProduceFailure> {
-        self.write(Some(partition), Content::OpaqueBatch(batch)).await
+        self.enqueue_and_await_outcome(Some(partition), Content::OpaqueBatch(batch)).await
     }
 
     /// Queues a record or batch, and waits for its outcome. Without a `requested_partition`, its key or round-robin decides.
-    async fn write(
+    async fn enqueue_and_await_outcome(
         &self,
         requested_partition: Option<u32>,
         content: Content,
@@ -338,7 +338,7 @@ impl Producer {
             let writer_rng = Seed::new(rng.draw()).stream("producer of a partition", 0);
             let writer = Writer::new(target, self.settings, Arc::clone(&self.rounds), writer_rng);
             let span = tracing::error_span!("produce", topic = self.topic, partition);
-            let is_failing = writer.is_failing_flag();
+            let is_failing = writer.failure_flag();
             self.manager.client().spawn(&Handle::current(), writer.run(receiver).instrument(span));
             PartitionQueue { sender, is_failing }
         };

@@ -87,7 +87,7 @@ impl Writer {
     }
 
     /// Returns the flag that tells the producer whether this partition fails.
-    pub(super) fn is_failing_flag(&self) -> Arc<AtomicBool> {
+    pub(super) fn failure_flag(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.is_failing)
     }
 
@@ -96,7 +96,7 @@ impl Writer {
         loop {
             self.fill_open_batch(&mut queue);
             let can_send_batch = self.in_flight.is_empty() || self.can_pipeline();
-            let first_expiry_at = self.in_flight.iter().filter_map(InFlightBatch::expires_at).min();
+            let first_expiry_at = self.in_flight.iter().filter_map(InFlightBatch::next_expiry_at).min();
             let linger_deadline = if can_send_batch { self.linger_deadline() } else { None };
             if can_send_batch && self.is_open_batch_full() {
                 self.send_batch_now();
@@ -105,7 +105,7 @@ impl Writer {
                 let wait_timeout = None;
                 tokio::select! {
                     biased;
-                    _ = oldest.request.advance(&self.target, wait_timeout) => self.on_oldest_batch_event(),
+                    _ = oldest.request.wait_for_event(&self.target, wait_timeout) => self.on_oldest_batch_event(),
                     () = sleep_until_or_forever(first_expiry_at) => self.expire_records(),
                     Some(queued) = queue.recv(), if can_send_batch => self.add_to_open_batch(queued),
                     () = sleep_until_or_forever(linger_deadline) => self.send_batch_now(),
@@ -195,8 +195,8 @@ impl Writer {
         if !self.is_pipelining || self.in_flight.len() >= to_usize(PRODUCER_SLOTS) {
             return false;
         }
-        let has_failed = self.in_flight.iter().any(|batch| batch.request.has_failed());
-        let bytes_in_flight: usize = self.in_flight.iter().map(|batch| batch.bytes).sum();
+        let has_failed = self.in_flight.iter().any(|batch| batch.request.has_failed_attempt());
+        let bytes_in_flight: usize = self.in_flight.iter().map(|batch| batch.payload_bytes).sum();
         !has_failed && bytes_in_flight < self.window.limit_bytes()
     }
 
@@ -267,7 +267,7 @@ impl Writer {
             records: Bytes::new(),
         };
         let producer_slot = if is_idempotent {
-            Some(self.producer_state.begin(record_count, self.target.manager.supports_batch_fencing()))
+            Some(self.producer_state.reserve_slot(record_count, self.target.manager.supports_batch_fencing()))
         } else {
             None
         };
@@ -280,7 +280,7 @@ impl Writer {
             payload,
             predecessor,
             retry_window: timeout,
-            is_batch_refused: self.is_failing.load(Ordering::Relaxed),
+            was_previous_batch_refused: self.is_failing.load(Ordering::Relaxed),
         };
         let request_deadline = self.target.manager.client().now() + time_left;
         let request = LeaderRequest::begin_batch(&self.target, question, request_deadline, batch);
@@ -291,17 +291,18 @@ impl Writer {
     fn on_oldest_batch_event(&mut self) {
         let Some(mut ended_batch) = self.in_flight.pop_front_if(|oldest| oldest.request.result().is_some())
         else {
-            let is_retrying = self.in_flight.front().is_some_and(|oldest| oldest.request.has_failed());
+            let is_retrying =
+                self.in_flight.front().is_some_and(|oldest| oldest.request.has_failed_attempt());
             self.is_failing.store(is_retrying, Ordering::Relaxed);
             return;
         };
-        let has_failed_attempt = ended_batch.request.has_failed();
+        let has_failed_attempt = ended_batch.request.has_failed_attempt();
         let producer_slot = ended_batch.producer_slot.take();
         let record_count = ended_batch.request.record_count();
-        let payload_bytes = ended_batch.bytes;
+        let payload_bytes = ended_batch.payload_bytes;
         let result = ended_batch.report_to_callers();
         if let Some(producer_slot) = producer_slot {
-            self.producer_state.end(producer_slot, &result, record_count);
+            self.producer_state.release_slot(producer_slot, &result, record_count);
         }
         self.is_failing.store(has_timed_out(&result), Ordering::Relaxed);
         // The leader appends a batch only after its predecessor. So one failed attempt fails all later batches in the pipeline.
@@ -334,7 +335,7 @@ impl Writer {
         self.in_flight.retain_mut(|batch| {
             let has_records = batch.expire_records(&self.target);
             if !has_records && let Some(producer_slot) = batch.producer_slot.take() {
-                self.producer_state.abandon(producer_slot);
+                self.producer_state.release_unwritten_slot(producer_slot);
             }
             has_records
         });

@@ -157,7 +157,7 @@ async fn closed_operation_is_unknown_once_a_nested_one_has_written() {
 #[tokio::test(start_paused = true)]
 async fn reply_of_another_kind_is_not_taken_for_an_earlier_release() {
     let client = Cluster::default().replies([Reply::Expired]).client();
-    let unexpected = ClientError::unexpected(&Reply::Expired);
+    let unexpected = ClientError::unexpected_answer(&Reply::Expired);
     assert_eq!(client.policy().await.err(), Some(AccessError::Client(unexpected.clone())));
     assert_matches!(client.tokens().await, Err(TokenError::Client(error)) if error == unexpected);
     assert_eq!(client.own_grants().await, Err(unexpected));

@@ -90,7 +90,7 @@ impl Cluster {
         let config = ClientConfig { addresses: vec![address(id(1))], timeout: DEFAULT_TIMEOUT };
         let client = Client::simulated(Box::new(self.clone()), credentials, config, Seed::new(1));
         client.shared.next_discovery_at_ns.store(u64::MAX, Ordering::Relaxed);
-        client.shared.has_store.store(true, Ordering::Relaxed);
+        client.shared.has_kv_store.store(true, Ordering::Relaxed);
         client
     }
 

@@ -33,7 +33,7 @@ pub(super) struct Floor {
     /// Bytes that were acknowledged in the current round.
     round_acked_bytes: u64,
     /// Whether the sender had too little data in the current round, so that the path may deliver more.
-    is_app_limited: bool,
+    is_round_app_limited: bool,
     /// Time of the last loss, if there was one.
     last_loss_at: Option<Instant>,
 }
@@ -46,7 +46,7 @@ impl Floor {
             bdp_bytes_at_last_queue: None,
             round_start: now,
             round_acked_bytes: 0,
-            is_app_limited: false,
+            is_round_app_limited: false,
             last_loss_at: None,
         }
     }
@@ -74,17 +74,18 @@ impl Floor {
             }
             self.round_start = now;
             self.round_acked_bytes = 0;
-            self.is_app_limited = false;
+            self.is_round_app_limited = false;
         }
         self.round_acked_bytes += acked_bytes;
-        self.is_app_limited |= is_app_limited;
+        self.is_round_app_limited |= is_app_limited;
     }
 
     /// Derives the BDP and the margin from the round that has just ended.
     fn update_from_round(&mut self, now: Instant, min_rtt: Duration, smoothed_rtt: Duration) {
         let sample_bytes = prorate(self.round_acked_bytes, now - self.round_start, min_rtt);
         // An app-limited round underestimates the path, so it can only raise the estimate.
-        self.bdp_bytes = if self.is_app_limited { sample_bytes.max(self.bdp_bytes) } else { sample_bytes };
+        self.bdp_bytes =
+            if self.is_round_app_limited { sample_bytes.max(self.bdp_bytes) } else { sample_bytes };
         let queue_delay_max = QUEUE_DELAY_MAX.min(min_rtt / 4);
         // Half of the tolerated delay already shows that a queue has formed.
         let has_queue = smoothed_rtt > min_rtt + queue_delay_max / 2;

@@ -14,7 +14,7 @@ use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
 
 use crate::application::access::Sender;
 use crate::quic::tls::credentials::expiry_unix_secs;
-use crate::quic::tls::identity::holder_of;
+use crate::quic::tls::identity::parse_holder;
 
 /// Receives the holder (the principal and the certificate ID) of a certificate whose only fault is that it has expired.
 ///
@@ -77,7 +77,7 @@ impl ClientCertVerifier for ExpiryRecorder {
             && let Some(not_after_secs) = expiry_unix_secs(end_entity)
             && not_after_secs < now.as_secs()
             && verify_at(UnixTime::since_unix_epoch(Duration::from_secs(not_after_secs))).is_ok()
-            && let Ok(holder) = holder_of(end_entity)
+            && let Ok(holder) = parse_holder(end_entity)
         {
             self.expired_holder.get_or_init(|| holder.sender);
         }

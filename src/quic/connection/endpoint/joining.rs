@@ -17,8 +17,8 @@ use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, RootCertStore, SignatureScheme};
 
 use super::{
-    Endpoint, EndpointRole, Environment, TlsInputs, TlsSettings, derive_secrets, endpoint_config,
-    server_config_with_tokens, tls_error, transport_config, verify_credentials,
+    Endpoint, EndpointRole, EndpointSettings, Environment, TlsInputs, derive_secrets, endpoint_config,
+    server_config_with_address_tokens, tls_error, transport_config, verify_credentials,
 };
 use crate::base::primitives::lock;
 use crate::cluster_state::enrollment::AuthorityHash;
@@ -99,7 +99,7 @@ impl Endpoint {
     /// The member appends its CA certificates to its chain, because the joining node does not have them.
     pub(in crate::quic) fn config_for_joiner(&self) -> Option<Arc<quinn::ServerConfig>> {
         let TlsInputs { settings, credentials } = self.tls_inputs();
-        let TlsSettings { crypto, wall_clock, entropy, .. } = settings;
+        let EndpointSettings { crypto, wall_clock, entropy, .. } = settings;
         let Credentials { chain, authorities, key, .. } = credentials;
         let mut tls = rustls::ServerConfig::builder_with_details(crypto, Arc::clone(&wall_clock))
             .with_protocol_versions(&[&rustls::version::TLS13])
@@ -111,7 +111,7 @@ impl Endpoint {
             vec![INSPECTION_PROTOCOL.to_vec(), JOIN_PROTOCOL_WITH_PROOF.to_vec(), JOIN_PROTOCOL.to_vec()];
         tls.send_tls13_tickets = 0;
         let mut config =
-            server_config_with_tokens(QuicServerConfig::try_from(tls).ok()?, entropy, wall_clock);
+            server_config_with_address_tokens(QuicServerConfig::try_from(tls).ok()?, entropy, wall_clock);
         let mut transport = transport_config(&EndpointRole::Node, Timeouts::DEFAULT);
         transport.receive_window(VarInt::from(JOIN_REQUEST_BYTES_MAX));
         config.transport_config(Arc::new(transport)).migration(false);
@@ -168,7 +168,7 @@ impl JoinEndpoint {
     ) -> Result<quinn::Connection, ConnectError> {
         let algorithms = self.environment.crypto.signature_verification_algorithms;
         let verifier = Arc::new(PinnedCaVerifier {
-            pinned_hash: self.token.authority,
+            pinned_hash: self.token.authority_hash,
             algorithms,
             rejection: OnceLock::new(),
         });

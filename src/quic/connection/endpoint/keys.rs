@@ -35,7 +35,7 @@ pub(super) fn derive_secrets(entropy: Seed) -> Secrets {
 }
 
 /// Returns a server configuration whose address validation tokens take their key from `entropy`, and their time from `wall_clock`.
-pub(super) fn server_config_with_tokens(
+pub(super) fn server_config_with_address_tokens(
     quic_tls: QuicServerConfig,
     entropy: Seed,
     wall_clock: Arc<dyn TimeProvider>,

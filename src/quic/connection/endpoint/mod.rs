@@ -30,7 +30,7 @@ use rustls::time_provider::{DefaultTimeProvider, TimeProvider};
 use socket2::{SockRef, Type};
 
 use self::acceptor::Acceptor;
-use self::keys::{ResetKey, derive_secrets, server_config_with_tokens};
+use self::keys::{ResetKey, derive_secrets, server_config_with_address_tokens};
 use super::congestion::CorrectedCubicFactory;
 use super::names::{NameCache, Resolver, SystemResolver};
 use super::timeouts::{KEEP_ALIVE_INTERVAL, Timeouts};
@@ -60,7 +60,7 @@ pub(in crate::quic) enum EndpointRole {
 
 impl EndpointRole {
     /// Returns the ALPN protocol name, with its version. Both sides must use the same.
-    fn protocol(&self) -> &'static [u8] {
+    fn alpn_protocol(&self) -> &'static [u8] {
         match self {
             EndpointRole::Client | EndpointRole::Node => b"rivven-cluster/1",
             EndpointRole::Gossip { .. } => b"rivven-swim/1",
@@ -205,7 +205,7 @@ pub fn system_entropy() -> io::Result<Seed> {
 
 /// The inputs of the TLS and transport configurations, apart from the credentials.
 #[derive(Clone)]
-struct TlsSettings {
+struct EndpointSettings {
     crypto: Arc<CryptoProvider>,
     wall_clock: Arc<dyn TimeProvider>,
     entropy: Seed,
@@ -218,7 +218,7 @@ struct TlsSettings {
 /// All inputs from which an endpoint builds its TLS configurations.
 #[derive(Clone)]
 struct TlsInputs {
-    settings: TlsSettings,
+    settings: EndpointSettings,
     credentials: Credentials,
 }
 
@@ -285,7 +285,7 @@ pub(in crate::quic) struct ReloadableEndpoint {
     identity: Identity,
     /// Expiry of the credentials in seconds since the Unix epoch. It caches [`Credentials::expires`], which is slow.
     pub(super) expiry_unix_secs: Option<u64>,
-    tls_settings: TlsSettings,
+    settings: EndpointSettings,
 }
 
 impl ReloadableEndpoint {
@@ -299,7 +299,7 @@ impl ReloadableEndpoint {
 
     /// Publishes the expiry of the certificate as a metric, if this is the endpoint of a node.
     pub(in crate::quic) fn update_expiry_gauge(&self) {
-        if matches!(self.tls_settings.role, EndpointRole::Node)
+        if matches!(self.settings.role, EndpointRole::Node)
             && let Some(expiry_unix_secs) = self.expiry_unix_secs
         {
             // A `u32` converts to `f64` without loss, and lasts until the year 2106.
@@ -310,7 +310,7 @@ impl ReloadableEndpoint {
 
     /// Uses these credentials for new connections, both to authenticate and to verify peers.
     pub(in crate::quic) fn renew(&mut self, credentials: &Credentials) -> Result<(), EndpointError> {
-        let mut settings = self.tls_settings.clone();
+        let mut settings = self.settings.clone();
         settings.renewal_count += 1;
         verify_credentials(&settings.crypto, &*settings.wall_clock, credentials)?;
         let acceptor = build_acceptor(&settings, credentials)?;
@@ -325,7 +325,7 @@ impl ReloadableEndpoint {
             let generation = &self.endpoint.certificate_generation;
             generation.set(generation.get() + 1);
         }
-        self.tls_settings = settings;
+        self.settings = settings;
         self.expiry_unix_secs = credentials.expires();
         self.update_expiry_gauge();
         Ok(())
@@ -354,7 +354,7 @@ pub(in crate::quic) fn open_with_timeouts(
     role: &EndpointRole,
     timeouts: Timeouts,
 ) -> Result<(Endpoint, ReloadableEndpoint), EndpointError> {
-    let settings = TlsSettings {
+    let settings = EndpointSettings {
         crypto: Arc::clone(&environment.crypto),
         wall_clock: Arc::clone(&environment.wall),
         entropy: environment.entropy,
@@ -396,7 +396,7 @@ pub(in crate::quic) fn open_with_timeouts(
         endpoint: endpoint.clone(),
         identity,
         expiry_unix_secs: credentials.expires(),
-        tls_settings: settings,
+        settings,
     };
     reloadable.update_expiry_gauge();
     Ok((endpoint, reloadable))
@@ -442,7 +442,7 @@ fn verify_credentials(
         let server_verifier = WebPkiServerVerifier::builder_with_provider(root_store, Arc::clone(crypto))
             .build()
             .map_err(|error| CredentialsError::Tls(error.to_string()))?;
-        for dns_name in identity.names() {
+        for dns_name in identity.dns_names() {
             let server_name =
                 ServerName::try_from(dns_name).map_err(|error| CredentialsError::Tls(error.to_string()))?;
             let no_ocsp_response = &[];
@@ -479,7 +479,7 @@ impl Credentials {
                 self.chain.push(authority);
             }
         }
-        self.trim_chain();
+        self.remove_untrusted_cas_from_chain();
         self.verify()?;
         Ok(self)
     }
@@ -487,10 +487,10 @@ impl Credentials {
 
 /// Builds the configuration for incoming connections. Returns `None` for a client, which accepts none.
 fn build_acceptor(
-    settings: &TlsSettings,
+    settings: &EndpointSettings,
     credentials: &Credentials,
 ) -> Result<Option<Acceptor>, CredentialsError> {
-    let TlsSettings { crypto, wall_clock, entropy, role, timeouts, .. } = settings;
+    let EndpointSettings { crypto, wall_clock, entropy, role, timeouts, .. } = settings;
     if matches!(role, EndpointRole::Client) {
         return Ok(None);
     }
@@ -503,7 +503,7 @@ fn build_acceptor(
         .with_client_cert_verifier(Arc::clone(&verifier))
         .with_single_cert(credentials.chain.clone(), credentials.key.clone_key())
         .map_err(tls_error)?;
-    tls.alpn_protocols = vec![role.protocol().to_vec()];
+    tls.alpn_protocols = vec![role.alpn_protocol().to_vec()];
     tls.send_tls13_tickets = 0;
     if let EndpointRole::Gossip { resumed_sessions } = role {
         let cache = ServerSessionMemoryCache::new(TLS_SESSIONS_MAX);
@@ -514,7 +514,7 @@ fn build_acceptor(
     let tls = Arc::new(tls);
     let quic_tls = QuicServerConfig::try_from(Arc::clone(&tls))
         .map_err(|error| CredentialsError::Tls(error.to_string()))?;
-    let mut config = server_config_with_tokens(quic_tls, *entropy, Arc::clone(wall_clock));
+    let mut config = server_config_with_address_tokens(quic_tls, *entropy, Arc::clone(wall_clock));
     let mut transport = transport_config(role, *timeouts);
     if matches!(role, EndpointRole::Node) {
         // The server widens this window when the peer has proved to be a node.
@@ -525,17 +525,17 @@ fn build_acceptor(
 }
 
 fn client_config(
-    settings: &TlsSettings,
+    settings: &EndpointSettings,
     credentials: &Credentials,
 ) -> Result<quinn::ClientConfig, CredentialsError> {
-    let TlsSettings { crypto, wall_clock, entropy, role, timeouts, renewal_count } = settings;
+    let EndpointSettings { crypto, wall_clock, entropy, role, timeouts, renewal_count } = settings;
     let mut tls = rustls::ClientConfig::builder_with_details(Arc::clone(crypto), Arc::clone(wall_clock))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(tls_error)?
         .with_root_certificates(root_store(credentials)?)
         .with_client_auth_cert(credentials.chain.clone(), credentials.key.clone_key())
         .map_err(tls_error)?;
-    tls.alpn_protocols = vec![role.protocol().to_vec()];
+    tls.alpn_protocols = vec![role.alpn_protocol().to_vec()];
     tls.resumption = match role {
         EndpointRole::Client | EndpointRole::Node => rustls::client::Resumption::disabled(),
         EndpointRole::Gossip { .. } => rustls::client::Resumption::in_memory_sessions(TLS_SESSIONS_MAX),

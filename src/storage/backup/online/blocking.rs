@@ -66,7 +66,8 @@ fn run_to_completion(
     mut out: &mut (dyn Write + Send),
     on_gap: OnGap,
 ) -> Result<Report, OnlineBackupError> {
-    let poll = pin!(super::copy(client, &mut out, on_gap)).poll(&mut Context::from_waker(Waker::noop()));
+    let poll =
+        pin!(super::write_backup(client, &mut out, on_gap)).poll(&mut Context::from_waker(Waker::noop()));
     let Poll::Ready(result) = poll else { unreachable!("every operation blocks until it is done") };
     out.flush()?;
     result
@@ -93,12 +94,12 @@ impl BlockingClient<'_> {
         let mut call = Call::new(&Request::Metadata, deadline);
         let mut backoff_rng = Seed::new(self.random_u64()).stream("client backoff", BACKOFF_STREAM_INDEX);
         loop {
-            let address = call.begin(self.now(), &mut self.nodes())?;
+            let address = call.begin(self.now(), &mut self.lock_known_nodes())?;
             let outcome = self.send(&address, Request::Metadata, METADATA_ATTEMPT_TIMEOUT);
-            match call.answered(self.now(), &address, outcome, &mut self.nodes()) {
+            match call.answered(self.now(), &address, outcome, &mut self.lock_known_nodes()) {
                 Next::Done(result) => {
                     let reply = result?;
-                    return reply.metadata().ok_or_else(|| ClientError::unexpected(&reply));
+                    return reply.metadata().ok_or_else(|| ClientError::unexpected_answer(&reply));
                 }
                 // Retry without a backoff.
                 Next::AtOnce => {}
@@ -117,7 +118,7 @@ impl BlockingClient<'_> {
 }
 
 impl ClusterClient for BlockingClient<'_> {
-    fn name(&self) -> ClusterName {
+    fn cluster_name(&self) -> ClusterName {
         self.cluster_name.clone()
     }
 
@@ -129,7 +130,7 @@ impl ClusterClient for BlockingClient<'_> {
         REQUEST_TIMEOUT
     }
 
-    fn nodes(&self) -> MutexGuard<'_, Nodes> {
+    fn lock_known_nodes(&self) -> MutexGuard<'_, Nodes> {
         lock(&self.nodes)
     }
 
@@ -143,7 +144,7 @@ impl ClusterClient for BlockingClient<'_> {
         Box::pin(ready(()))
     }
 
-    fn attempt<'a>(
+    fn request_once<'a>(
         &'a self,
         address: &'a PeerName,
         request: Request,
@@ -167,7 +168,7 @@ impl ClusterClient for BlockingClient<'_> {
 
 /// Runs each step of copying a partition's log on the calling thread.
 impl StepRunner for BlockingClient<'_> {
-    fn step(&self, copy: LogCopy, replicas: ReplicaSet) -> BoxFuture<'_, io::Result<StepResult>> {
+    fn start_step(&self, copy: LogCopy, replicas: ReplicaSet) -> BoxFuture<'_, io::Result<StepResult>> {
         Box::pin(async move { Ok(copy.run_step(self, replicas).await) })
     }
 }

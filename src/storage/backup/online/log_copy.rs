@@ -24,7 +24,7 @@ use crate::partition::log::What as LogOperation;
 use crate::partition::records::{self, RecordsError};
 use crate::partition::replica::io::Batch;
 use crate::partition::replicas::io::{
-    Answer, Consume, PartitionRequest, PartitionRequestError, log_start_in,
+    Answer, Consume, PartitionRequest, PartitionRequestError, log_start_from_answer,
 };
 
 /// Time for which a read waits for records to be committed.
@@ -47,7 +47,7 @@ pub(crate) struct ReplicaSet {
     pub(super) leader: PeerName,
     pub(super) followers: Vec<PeerName>,
     /// Maximum size of one read, in bytes.
-    pub(super) read_bytes: u32,
+    pub(super) read_bytes_max: u32,
 }
 
 /// Reads from the replicas of a partition.
@@ -59,7 +59,7 @@ struct ReplicaReader<'a> {
 /// A client that copies several logs at a time.
 pub(crate) trait StepRunner: ClusterClient {
     /// Starts [`LogCopy::run_step`]. If possible, the step runs in the background, so that a slow output does not stall it.
-    fn step(&self, copy: LogCopy, replicas: ReplicaSet) -> BoxFuture<'_, io::Result<StepResult>>;
+    fn start_step(&self, copy: LogCopy, replicas: ReplicaSet) -> BoxFuture<'_, io::Result<StepResult>>;
 }
 
 /// The result of [`LogCopy::run_step`].
@@ -124,11 +124,14 @@ impl LogCopy {
 
     /// Aligns the copy with the leader, or copies the next batches. After an error, the copy is unchanged or starts over.
     pub(crate) async fn run_step(mut self, client: &dyn ClusterClient, replicas: ReplicaSet) -> StepResult {
-        let changes = self.step(&ReplicaReader { client, replicas }).await;
+        let changes = self.align_or_copy_batches(&ReplicaReader { client, replicas }).await;
         StepResult { copy: self, changes }
     }
 
-    async fn step(&mut self, reader: &ReplicaReader<'_>) -> Result<Vec<LogOperation>, CopyError> {
+    async fn align_or_copy_batches(
+        &mut self,
+        reader: &ReplicaReader<'_>,
+    ) -> Result<Vec<LogOperation>, CopyError> {
         self.step_count += 1;
         let remaining = match &self.remaining {
             Some(remaining) if self.verified_epoch == Some(reader.replicas.epoch) => remaining.clone(),
@@ -138,7 +141,7 @@ impl LogCopy {
         if remaining.end == UNKNOWN_END && reader.leader_offsets().await?.is_some() {
             return self.align_with_leader(reader).await;
         }
-        let mut batches = match reader.read(remaining.start, reader.replicas.read_bytes).await? {
+        let mut batches = match reader.read(remaining.start, reader.replicas.read_bytes_max).await? {
             ReadOutcome::Batches(batches) => batches,
             ReadOutcome::Damaged => vec![self.skip_damage(reader, remaining.clone()).await?],
             ReadOutcome::OutOfRange => {
@@ -285,7 +288,7 @@ impl ReplicaReader<'_> {
     async fn log_start(&self) -> Result<Offset, CopyError> {
         let answer =
             self.request(&self.replicas.leader, PartitionRequest::Consume(Consume::LOG_START_PROBE)).await?;
-        log_start_in(&answer).ok_or_else(|| match answer {
+        log_start_from_answer(&answer).ok_or_else(|| match answer {
             Ok(_) => self.unexpected_answer_error(),
             Err(error) => CopyError::Partition(self.replicas.leader.clone(), error),
         })
@@ -408,8 +411,8 @@ mod tests {
         let epoch = LeaderEpoch::new(epoch);
         let leader = address(id(1));
         let replicas =
-            ReplicaSet { partition: PARTITION, epoch, leader, followers: Vec::new(), read_bytes: 1 };
-        copy.step(&ReplicaReader { client: &client, replicas }).await
+            ReplicaSet { partition: PARTITION, epoch, leader, followers: Vec::new(), read_bytes_max: 1 };
+        copy.align_or_copy_batches(&ReplicaReader { client: &client, replicas }).await
     }
 
     /// Returns a copy that has begun in epoch 3, and no longer waits for a repair.

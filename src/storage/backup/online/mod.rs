@@ -40,23 +40,23 @@ use self::output::Output;
 pub(crate) use self::output::Sink;
 
 /// Writes a backup of the cluster to `sink`.
-pub(crate) async fn copy(
+pub(crate) async fn write_backup(
     client: &dyn StepRunner,
     sink: &mut dyn Sink,
     on_gap: OnGap,
 ) -> Result<Report, OnlineBackupError> {
     let (read_index, initial_metadata) = client.metadata().await?;
     let export = state::Export::begin(client, read_index).await?;
-    let owner = Owner { cluster: client.name(), node: export.source.node };
+    let owner = Owner { cluster: client.cluster_name(), node: export.source.node };
     let last_index = export.source.last;
     let format = Format { has_database: export.source.has_database, is_interleaved: true };
     let mut output = Output { writer: Writer::begin(Vec::new(), format)?, sink };
     // The export is released even if its copy fails.
-    let state_result = export.copy(&owner, &mut output).await;
+    let state_result = export.copy_to(&owner, &mut output).await;
     export.release().await;
     state_result?;
     let records::CopiedRecords { topics: copied_topics, partition_count, gaps } =
-        records::copy(client, last_index, on_gap, &mut output).await?;
+        records::copy_partitions(client, last_index, on_gap, &mut output).await?;
     let deleted_topics = initial_metadata
         .topics()
         .filter(|(id, _)| !copied_topics.contains(id))

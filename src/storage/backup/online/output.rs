@@ -19,9 +19,9 @@ pub(super) struct Output<'a> {
 impl Output<'_> {
     /// Passes on what was encoded.
     pub(super) async fn flush(&mut self) -> io::Result<()> {
-        if self.writer.out.is_empty() {
+        if self.writer.output.is_empty() {
             return Ok(());
         }
-        self.sink.write_chunk(core::mem::take(&mut self.writer.out)).await
+        self.sink.write_chunk(core::mem::take(&mut self.writer.output)).await
     }
 }

@@ -57,7 +57,7 @@ struct RecordCopier<'a> {
     on_gap: OnGap,
     metadata: Metadata,
     /// Maximum size of one read.
-    read_bytes: u32,
+    read_bytes_max: u32,
     /// Copies that can continue.
     ready_copies: SortedMap<Priority, LogCopy>,
     running_steps: Vec<BoxFuture<'a, io::Result<StepResult>>>,
@@ -68,7 +68,7 @@ struct RecordCopier<'a> {
 }
 
 /// Copies the records of the topics that were created up to `last_index`, the last Raft entry in the backup.
-pub(super) async fn copy(
+pub(super) async fn copy_partitions(
     client: &dyn StepRunner,
     last_index: LogIndex,
     on_gap: OnGap,
@@ -86,7 +86,7 @@ pub(super) async fn copy(
         client,
         on_gap,
         metadata,
-        read_bytes: read_bytes_max,
+        read_bytes_max,
         ready_copies: SortedMap::new(),
         running_steps: Vec::new(),
         stalled_copies: Vec::new(),
@@ -177,9 +177,9 @@ impl RecordCopier<'_> {
             epoch: partition_state.leader_epoch,
             leader: leader_address,
             followers: follower_ids.filter_map(address_of).collect(),
-            read_bytes: self.read_bytes,
+            read_bytes_max: self.read_bytes_max,
         };
-        self.running_steps.push(self.client.step(copy, replicas));
+        self.running_steps.push(self.client.start_step(copy, replicas));
         Ok(())
     }
 

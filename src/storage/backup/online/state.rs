@@ -23,7 +23,7 @@ use crate::storage::backup::format::{BackupFrame, Head};
 /// Timeout of a short request, after which another node is tried.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for which a fragment is retried after a network error. It is short, because a node that restarts loses the export.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+const NETWORK_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// An export that a node has begun.
@@ -31,7 +31,7 @@ pub(super) struct Export<'a> {
     client: &'a dyn ClusterClient,
     address: PeerName,
     /// Random number by which the requests name this export.
-    key: u64,
+    id: u64,
     /// The Raft state of the exporting node when the export began.
     pub(super) source: ExportSource,
 }
@@ -50,7 +50,7 @@ impl Export<'_> {
         let mut outdated_address = None;
         let error = loop {
             // A separate statement unlocks the list of nodes before the next `await`.
-            let next_address = call.begin(client.now(), &mut client.nodes());
+            let next_address = call.begin(client.now(), &mut client.lock_known_nodes());
             let address = match next_address {
                 Ok(address) => address,
                 Err(error) => break error,
@@ -62,7 +62,7 @@ impl Export<'_> {
                     Err(Failure::Refused("it does not support backups".to_owned()))
                 }
             };
-            let next_action = call.answered(client.now(), &address, outcome, &mut client.nodes());
+            let next_action = call.answered(client.now(), &address, outcome, &mut client.lock_known_nodes());
             match next_action {
                 Next::Done(Ok(reply)) => {
                     let source_result = match reply.decode_export_reply() {
@@ -72,7 +72,7 @@ impl Export<'_> {
                         other => Err(interruption_reason(other)),
                     };
                     return match source_result {
-                        Ok(source) => Ok(Export { client, address, key: export_id, source }),
+                        Ok(source) => Ok(Export { client, address, id: export_id, source }),
                         Err(reason) => Err(OnlineBackupError::Interrupted { address, reason }),
                     };
                 }
@@ -93,7 +93,11 @@ impl Export<'_> {
     }
 
     /// Copies the snapshot, the entries and the database. `owner` is the node whose store the backup represents.
-    pub(super) async fn copy(&self, owner: &Owner, output: &mut Output<'_>) -> Result<(), OnlineBackupError> {
+    pub(super) async fn copy_to(
+        &self,
+        owner: &Owner,
+        output: &mut Output<'_>,
+    ) -> Result<(), OnlineBackupError> {
         let ExportSource {
             standing: formation_state,
             snapshot: snapshot_position,
@@ -141,10 +145,10 @@ impl Export<'_> {
 
     /// Lets the node release the export. If this request is lost, the node does so after a timeout.
     pub(super) async fn release(self) {
-        let request = NodeRequest::Export(self.key, ExportRequest::End).into();
+        let request = NodeRequest::Export(self.id, ExportRequest::End).into();
         let _ = self
             .client
-            .attempt(&self.address, request, ATTEMPT_TIMEOUT.min(self.client.request_timeout()))
+            .request_once(&self.address, request, ATTEMPT_TIMEOUT.min(self.client.request_timeout()))
             .await;
     }
 
@@ -176,7 +180,7 @@ impl Export<'_> {
         // The first failure sets the deadline.
         let mut retry_deadline = None;
         loop {
-            let request = NodeRequest::Export(self.key, ExportRequest::Read(fragment_number)).into();
+            let request = NodeRequest::Export(self.id, ExportRequest::Read(fragment_number)).into();
             let (reason, retry_timeout) = match self.client.request(&self.address, request).await {
                 // The node may still be reading for an earlier attempt.
                 Ok(Reply::Rejected(Rejection::Busy)) => {
@@ -184,7 +188,7 @@ impl Export<'_> {
                 }
                 Ok(Reply::Rejected(rejection)) => return Err(rejection.to_string()),
                 Ok(reply) => return Ok(reply),
-                Err(error) => (error.to_string(), RETRY_TIMEOUT),
+                Err(error) => (error.to_string(), NETWORK_RETRY_TIMEOUT),
             };
             let now = self.client.now();
             let deadline = *retry_deadline.get_or_insert(self.client.now() + retry_timeout);
@@ -204,12 +208,12 @@ async fn request_if_supported(
 ) -> Option<Result<Reply, Failure>> {
     let timeout = ATTEMPT_TIMEOUT.min(client.request_timeout());
     // A health request probes the release first: one too old to report its health would pass the export request to its state machine.
-    match client.attempt(address, NodeRequest::Health.into(), timeout).await {
+    match client.request_once(address, NodeRequest::Health.into(), timeout).await {
         Ok(reply @ Reply::Answer { .. }) if Health::from_reply(&reply).is_none() => return None,
         Ok(Reply::Answer { .. }) => {}
         rejection_or_failure => return Some(rejection_or_failure),
     }
-    match client.attempt(address, request, timeout).await {
+    match client.request_once(address, request, timeout).await {
         Ok(reply @ Reply::Answer { .. }) if reply.decode_export_reply().is_none() => None,
         outcome => Some(outcome),
     }

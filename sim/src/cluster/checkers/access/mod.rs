@@ -26,9 +26,9 @@ use rivven_cluster::session::{Proposal, Ticket, caller_in, command_in};
 use rivven_cluster::sorted_map::SortedMap;
 
 use self::model::{Permission, PolicyModel, permissions_for_command, permissions_for_query};
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 use crate::cluster::app::names::{ANY_TOPIC, PROGRAMS_CLIENT_NAME, grants_of_programs};
-use crate::cluster::observe::questions::questions;
+use crate::cluster::observe::questions::partition_requests_in;
 
 /// Follows the policy in the committed log, and the requests of named clients and removed nodes.
 #[derive(Default)]
@@ -42,11 +42,11 @@ pub struct AccessControl {
     /// The client that has opened each session. The ID of a session is the index of the entry that opened it.
     session_owners: SortedMap<LogIndex, Principal>,
     /// The tenant that has proposed the committed command at each index.
-    tenant_callers: SortedMap<LogIndex, Principal>,
+    tenant_proposers: SortedMap<LogIndex, Principal>,
     /// Requests that have succeeded, by their log index, until that index is known to be committed.
     unconfirmed_successes: SortedMap<LogIndex, Vec<TrackedRequest>>,
     /// What the running process of each node knows, and the requests that it has not answered.
-    nodes: SortedMap<u64, ProcessState>,
+    processes: SortedMap<u64, ProcessState>,
     /// Whether a committed entry was not seen, so that the policy is unknown.
     pub(super) has_missed_entry: bool,
 }
@@ -113,7 +113,7 @@ struct TrackedRequest {
     /// ID of the series of exchanges to which it belongs, which is unrelated to `session`. `None` if it is no exchange.
     exchange_session: Option<u64>,
     /// Whether it is checked at an index of the log: it is a proposal, or a query of the state machine.
-    is_checked_at_index: bool,
+    is_checked_at_log_index: bool,
     is_proposal: bool,
     /// Why the node had to refuse it when it arrived.
     denial_reason: Option<String>,
@@ -124,12 +124,12 @@ struct TrackedRequest {
 impl AccessControl {
     /// Records that a process of `node` started.
     pub fn on_start(&mut self, node: u64) {
-        self.nodes.remove(&node);
+        self.processes.remove(&node);
     }
 
     /// Records the indexes of `node` at the end of a step.
-    pub fn on_drained(&mut self, node: u64, commit_index: LogIndex, applied_index: LogIndex) {
-        let process = self.nodes.entry(node).or_default();
+    pub fn on_outputs_drained(&mut self, node: u64, commit_index: LogIndex, applied_index: LogIndex) {
+        let process = self.processes.entry(node).or_default();
         process.commit_index = commit_index;
         process.applied_index = applied_index;
     }
@@ -181,7 +181,7 @@ impl AccessControl {
     }
 
     /// Returns whether a node that has applied an index can know a policy under which the programs lack a grant.
-    fn may_be_suspended(&self, applied_index: LogIndex, programs_client: &Principal) -> bool {
+    fn may_know_of_suspension(&self, applied_index: LogIndex, programs_client: &Principal) -> bool {
         let PolicyVersion { mut model, first_undecided_change } =
             self.policy_at(applied_index.min(self.cluster_commit_index));
         let required_grants = grants_of_programs();
@@ -202,11 +202,11 @@ impl AccessControl {
     /// Call it before [`Self::on_output`], which forgets the request.
     pub(super) fn denies_records_by_suspension(&self, node: u64, output: &Output) -> bool {
         let Output::Reply { id, reply } = output else { return false };
-        let Some(process) = self.nodes.get(&node) else { return false };
+        let Some(process) = self.processes.get(&node) else { return false };
         let Some(request) = process.pending_requests.get(id) else { return false };
         request.is_from_programs()
             && has_denial(reply)
-            && self.may_be_suspended(request.applied_index, &request.sender.principal)
+            && self.may_know_of_suspension(request.applied_index, &request.sender.principal)
     }
 
     /// Returns whether the programs lose a session at a committed entry, because they are restricted and it has no owner.
@@ -228,13 +228,13 @@ impl AccessControl {
         let Some((Some(ticket), _command)) = command_in(entry) else { return false };
         caller.name() == Some(PROGRAMS_CLIENT_NAME)
             && !self.session_owners.contains_key(&ticket.session)
-            && self.policy_at(index).model.restricts(&caller)
+            && self.policy_at(index).model.is_restricted(&caller)
     }
 
     /// Records a request, and why the node has to refuse it, if it does.
     pub fn on_input(&mut self, node: u64, input: &Input) {
         let Input::Request { id, from, request } = input else { return };
-        let process = self.nodes.entry(node).or_default();
+        let process = self.processes.entry(node).or_default();
         if let Some(sender) = input.announced_sender() {
             process.announced_sender = Some(sender);
             return;
@@ -262,7 +262,7 @@ impl AccessControl {
             } else {
                 Some(format!("{} is removed", sender.principal))
             }
-        } else if tracked.is_checked_at_index || tracked.exchange_session.is_some() {
+        } else if tracked.is_checked_at_log_index || tracked.exchange_session.is_some() {
             // Only revocations count here. The permissions are checked at the log index, or one by one below.
             let no_permissions = [];
             self.denial_reason(commit_index, &sender, &no_permissions)
@@ -270,9 +270,11 @@ impl AccessControl {
             self.denial_reason(commit_index, &sender, &tracked.permissions)
         };
         if let Some(exchange_session) = tracked.exchange_session {
-            for ((tag, ..), permission) in questions(request).into_iter().zip(&tracked.permissions) {
+            for ((tag, ..), permission) in
+                partition_requests_in(request).into_iter().zip(&tracked.permissions)
+            {
                 let denial_reason = self.denial_reason(commit_index, &sender, &[*permission]);
-                let exchange_denials = &mut self.nodes.entry(node).or_default().exchange_denials;
+                let exchange_denials = &mut self.processes.entry(node).or_default().exchange_denials;
                 let key = ExchangeRequestId { caller: sender.principal, exchange_session, tag };
                 match denial_reason {
                     Some(reason) => exchange_denials.insert(key, reason),
@@ -280,12 +282,12 @@ impl AccessControl {
                 };
             }
         }
-        self.nodes.entry(node).or_default().pending_requests.insert(*id, tracked);
+        self.processes.entry(node).or_default().pending_requests.insert(*id, tracked);
     }
 
     /// Checks a reply against the permissions of its request.
     pub fn on_output(&mut self, node: u64, output: &Output) -> Verdict {
-        let process = self.nodes.entry(node).or_default();
+        let process = self.processes.entry(node).or_default();
         if let Output::Event(Event::Membership(members)) = output {
             // A removal counts only once the node is no longer a member.
             process.removed_nodes =
@@ -296,7 +298,7 @@ impl AccessControl {
         let Some(request) = process.pending_requests.remove(id) else { return Ok(()) };
         let exchange_denial = process.take_exchange_denial(&request, reply);
         let violation = |reason: String| {
-            broken(Rule::Access, format!("node {node} answers {reply:?}, although {reason}"))
+            violated(Rule::Access, format!("node {node} answers {reply:?}, although {reason}"))
         };
         if self.denies_programs_wrongly(&request, reply) {
             return violation("the client has the permission".to_owned());
@@ -315,7 +317,7 @@ impl AccessControl {
         // A command (`Done`), a metadata command (`Ordered`) and a query (`Answer`) are also checked at their log index.
         let index = if let Reply::Done { at, .. } | Reply::Ordered { at, .. } = reply {
             at.index
-        } else if request.is_checked_at_index
+        } else if request.is_checked_at_log_index
             && let Reply::Answer { applied: applied_index, .. } = reply
         {
             *applied_index
@@ -336,7 +338,7 @@ impl AccessControl {
         if !request.is_from_programs() || is_undecodable || ends_ownerless_session {
             return false;
         }
-        !self.may_be_suspended(request.applied_index, &request.sender.principal)
+        !self.may_know_of_suspension(request.applied_index, &request.sender.principal)
     }
 
     /// Checks the next committed entry. `content` is `None` if the checkers have not seen the entry.
@@ -361,12 +363,12 @@ impl AccessControl {
                 self.session_owners.insert(index, caller);
             }
             Some((_ticket, command)) if is_tenant => {
-                self.tenant_callers.insert(index, caller);
+                self.tenant_proposers.insert(index, caller);
                 let certificate = None;
                 let sender = Sender::new(caller, certificate);
                 let model = self.policy_at(index).model;
                 if let Some(reason) = model.denial_reason(&sender, &permissions_for_command(command)) {
-                    return broken(
+                    return violated(
                         Rule::Access,
                         format!("the command at index {index} is committed, although {reason}"),
                     );
@@ -397,7 +399,7 @@ impl AccessControl {
             let model = self.policy_at(index).model;
             for TrackedRequest { sender, permissions, session, is_proposal, .. } in requests {
                 let session_owner = session.and_then(|session| self.session_owners.get(&session));
-                let proposer = if is_proposal { self.tenant_callers.get(&index) } else { None };
+                let proposer = if is_proposal { self.tenant_proposers.get(&index) } else { None };
                 let ownership_error = match session_owner.or(proposer) {
                     Some(principal) if *principal != sender.principal => {
                         Some(format!("the entry or its session belongs to {principal}"))
@@ -409,7 +411,7 @@ impl AccessControl {
                         "a request of {} succeeds at index {index}, although {reason}",
                         sender.principal
                     );
-                    return broken(Rule::Access, description);
+                    return violated(Rule::Access, description);
                 }
             }
         }
@@ -440,7 +442,7 @@ impl TrackedRequest {
             session: ticket.map(|ticket| ticket.session),
             ends_session: ticket.is_some_and(|ticket| ticket.number == Ticket::END),
             exchange_session: request.exchange().map(|exchange| exchange.session),
-            is_checked_at_index: is_proposal || reads_keys,
+            is_checked_at_log_index: is_proposal || reads_keys,
             is_proposal,
             denial_reason: None,
             applied_index,
@@ -465,7 +467,10 @@ fn permissions_for_request(request: &Request) -> Vec<Permission> {
             Vec::new()
         }
     } else if is_for_partitions {
-        questions(request).iter().map(|(.., question)| permission_for_partition_request(question)).collect()
+        partition_requests_in(request)
+            .iter()
+            .map(|(.., question)| permission_for_partition_request(question))
+            .collect()
     } else if let Request::Query { query } | Request::QueryStale { query } = request {
         permissions_for_query(query)
     } else {

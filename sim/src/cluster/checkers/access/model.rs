@@ -68,7 +68,7 @@ impl PolicyModel {
     }
 
     /// Returns whether a client is limited to its grants.
-    pub(super) fn restricts(&self, client: &Principal) -> bool {
+    pub(super) fn is_restricted(&self, client: &Principal) -> bool {
         self.grants.contains_key(client)
     }
 

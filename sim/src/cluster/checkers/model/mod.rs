@@ -34,7 +34,7 @@ use self::tokens::Enrollment;
 pub(crate) use self::topics::{DRAIN_BLOCKS_REPLICAS_LEVEL, FACTOR_CHANGE_LEVEL, Topics};
 use super::coordination::Coordination;
 use super::state_machine_safety::StateMachineSafety;
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 use crate::cluster::scenario::conditions::Program;
 
 /// The states of one branch of the log, and the claims about them.
@@ -57,11 +57,11 @@ pub(super) struct Model {
 struct RecordedClaim {
     claim: Claim,
     /// Last index of the longest log when the call returned.
-    last_index: LogIndex,
+    highest_log_index: LogIndex,
 }
 
 /// What the other checkers have derived from the log up to a committed entry.
-pub(super) struct Replayed<'a> {
+pub(super) struct DerivedState<'a> {
     /// `None` while an earlier entry is missing.
     pub(super) cluster_state: Option<&'a ClusterState>,
     /// The entry's command and result, if it is about the metadata.
@@ -91,7 +91,7 @@ impl Model {
     }
 
     /// Derives the state after an entry, and checks the library's result if that is a command about topics.
-    pub(super) fn on_commit(&mut self, entry: Entry, derived: &Replayed<'_>) -> Verdict {
+    pub(super) fn on_commit(&mut self, entry: Entry, derived: &DerivedState<'_>) -> Verdict {
         let index = entry.at.index;
         if index <= self.last_read_index {
             return Ok(());
@@ -116,9 +116,11 @@ impl Model {
             Some((previous_index, previous)) if previous_index.next() == index => {
                 previous.successor(entry, cluster_state, derived.metadata_command)
             }
-            Some(_) | None => (State::first(entry, cluster_state, derived.metadata_command), Ok(())),
+            Some(_) | None => {
+                (State::without_predecessor(entry, cluster_state, derived.metadata_command), Ok(()))
+            }
         };
-        state.tokens.clone_from(&self.join_tokens);
+        state.join_tokens.clone_from(&self.join_tokens);
         state.copy_derived_parts(derived.members, derived.coordination);
         self.states.insert(index, state);
         verdict
@@ -126,27 +128,30 @@ impl Model {
 
     /// Records a claim whose call returned when the longest log ended at `highest_log_index`.
     pub(super) fn record_claim(&mut self, claim: Claim, highest_log_index: LogIndex) {
-        self.claims.push(RecordedClaim { claim, last_index: highest_log_index });
+        self.claims.push(RecordedClaim { claim, highest_log_index });
     }
 
     /// Checks all claims at the end of a branch. A verdict is `None` if it depends on a state that the model lacks.
-    pub(super) fn check(&mut self, safety_checker: &StateMachineSafety) -> Vec<Option<Verdict>> {
+    pub(super) fn check_claims(&mut self, safety_checker: &StateMachineSafety) -> Vec<Option<Verdict>> {
         // If a forced recovery has adopted the rows of the survivor's database, the accounts do not follow from the log.
         if safety_checker.adopted_database.is_none() {
-            self.add_accounts(safety_checker);
+            self.derive_accounts(safety_checker);
         }
-        self.claims.iter().map(|recorded| self.check_claim(&recorded.claim, recorded.last_index)).collect()
+        self.claims
+            .iter()
+            .map(|recorded| self.check_claim(&recorded.claim, recorded.highest_log_index))
+            .collect()
     }
 
     /// Replays the commands of the built-in ledger (the test application), and sets `State::accounts` at each index.
-    fn add_accounts(&mut self, safety_checker: &StateMachineSafety) {
+    fn derive_accounts(&mut self, safety_checker: &StateMachineSafety) {
         let mut accounts = Arc::new(Accounts::new(self.program));
-        let mut commands = safety_checker.in_log_order().peekable();
+        let mut commands = safety_checker.commands_in_log_order().peekable();
         for (index, state) in &mut self.states {
             while let Some(executed) = commands.next_if(|executed| executed.index <= *index) {
                 if let Some(command) = accounts.decode_command(executed) {
                     // The cluster time of a command is known only if the model has the state at its index.
-                    let cluster_time = (executed.index == *index).then_some(state.time);
+                    let cluster_time = (executed.index == *index).then_some(state.cluster_time);
                     Arc::make_mut(&mut accounts).apply(executed, command, cluster_time);
                 }
             }
@@ -167,7 +172,7 @@ impl Model {
         // The indexes of the states that may explain the claim.
         let candidate_indexes = match *when {
             When::At(index) if index > highest_log_index => {
-                return Some(broken(
+                return Some(violated(
                     Rule::Model,
                     format!("{description} for index {index}, but all logs end at {highest_log_index}"),
                 ));
@@ -195,7 +200,7 @@ impl Model {
         if has_undecided_state {
             return None;
         }
-        Some(broken(
+        Some(violated(
             Rule::Model,
             format!(
                 "{description}, which no state from index {first_index} to {last_candidate_index} explains"
@@ -207,7 +212,7 @@ impl Model {
     fn check_never_holds(&self, claim: &Claim) -> Option<Verdict> {
         let Claim { description, holds, .. } = claim;
         if let Some((index, _)) = self.states.iter().find(|(_, state)| holds(state) == Some(true)) {
-            return Some(broken(
+            return Some(violated(
                 Rule::Model,
                 format!("{description}, but has taken effect at index {index}"),
             ));
@@ -231,7 +236,7 @@ mod tests {
     fn is_accepted_after(base: LogIndex, when: When, last: u64) -> Option<bool> {
         let mut model = Model::new(Program::Map, base);
         let cluster_state = Some(&ClusterState::default());
-        let replayed = Replayed {
+        let replayed = DerivedState {
             cluster_state,
             metadata_command: None,
             members: &Membership::default(),
@@ -242,7 +247,7 @@ mod tests {
         }
         let holds = Arc::new(|state: &State| Some(state.entry.at.index == LogIndex::new(3)));
         model.record_claim(Claim { when, description: String::new(), holds }, LogIndex::new(last));
-        model.check(&StateMachineSafety::default()).remove(0).map(|verdict| verdict.is_ok())
+        model.check_claims(&StateMachineSafety::default()).remove(0).map(|verdict| verdict.is_ok())
     }
 
     #[test]

@@ -30,27 +30,27 @@ pub(crate) struct State {
     /// The metadata command in `entry` and its result, if there is one.
     pub(crate) metadata_command: Option<Arc<Ordered>>,
     /// Cluster time.
-    pub(crate) time: Duration,
+    pub(crate) cluster_time: Duration,
     pub(crate) members: Arc<Membership>,
     pub(crate) metadata: Arc<Metadata>,
     /// The access policy.
     pub(crate) policy: Arc<Policy>,
     pub(crate) topics: Arc<Topics>,
     /// The join tokens.
-    pub(crate) tokens: Option<Arc<Enrollment>>,
+    pub(crate) join_tokens: Option<Arc<Enrollment>>,
     /// The state of the ledger application.
     pub(crate) accounts: Option<Arc<Accounts>>,
     /// Lifetime of each open session, by its ID.
-    pub(crate) sessions: Option<Arc<SortedMap<LogIndex, Duration>>>,
+    pub(crate) session_lifetimes: Option<Arc<SortedMap<LogIndex, Duration>>>,
     /// The key-value store, which includes locks and consumer groups.
     keys: Option<Arc<Keys>>,
     /// Whether the key-value store records its changes for watches, which it does from the first transaction on.
-    pub(crate) has_history: bool,
+    pub(crate) has_watch_history: bool,
 }
 
 impl State {
     /// Creates a state whose predecessor is unknown. It has no members until [`Self::copy_derived_parts`] is called.
-    pub(super) fn first(
+    pub(super) fn without_predecessor(
         entry: Entry,
         cluster_state: &ClusterState,
         metadata_command: Option<&Ordered>,
@@ -58,16 +58,16 @@ impl State {
         State {
             entry,
             metadata_command: metadata_command.cloned().map(Arc::new),
-            time: cluster_state.time().elapsed(),
+            cluster_time: cluster_state.time().elapsed(),
             members: Arc::default(),
             metadata: Arc::new(cluster_state.metadata().clone()),
             policy: Arc::new(cluster_state.policy().clone()),
             topics: Arc::new(Topics::of(cluster_state.metadata())),
-            tokens: None,
+            join_tokens: None,
             accounts: None,
-            sessions: None,
+            session_lifetimes: None,
             keys: None,
-            has_history: false,
+            has_watch_history: false,
         }
     }
 
@@ -79,8 +79,12 @@ impl State {
         metadata_command: Option<&Ordered>,
     ) -> (State, Verdict) {
         let time = cluster_state.time().elapsed();
-        let mut next =
-            State { entry, metadata_command: metadata_command.cloned().map(Arc::new), time, ..self.clone() };
+        let mut next = State {
+            entry,
+            metadata_command: metadata_command.cloned().map(Arc::new),
+            cluster_time: time,
+            ..self.clone()
+        };
         if *next.policy != *cluster_state.policy() {
             next.policy = Arc::new(cluster_state.policy().clone());
         }
@@ -88,8 +92,8 @@ impl State {
         // The topics change through a metadata command, or through a new replication factor, which has none.
         let verdict = if let Some(metadata_command) = metadata_command {
             Arc::make_mut(&mut next.topics).apply_command(metadata_command, metadata)
-        } else if let Some((topic, replication_factor)) = next.topics.find_factor_change(metadata) {
-            Arc::make_mut(&mut next.topics).apply_factor_change(topic, replication_factor, metadata)
+        } else if let Some((topic, replication_factor)) = next.topics.find_replication_change(metadata) {
+            Arc::make_mut(&mut next.topics).apply_replication_change(topic, replication_factor, metadata)
         } else {
             return (next, Ok(()));
         };
@@ -103,21 +107,22 @@ impl State {
             self.members = Arc::new(members.clone());
         }
         if let Some(coordination) = coordination
-            && coordination.is_complete()
+            && coordination.has_seen_whole_log()
         {
             let transactions = coordination.transactions();
-            self.sessions = Some(reuse_if_equal(self.sessions.take(), coordination.session_lifetimes()));
+            self.session_lifetimes =
+                Some(reuse_if_equal(self.session_lifetimes.take(), coordination.session_lifetimes()));
             self.keys = Some(reuse_if_equal(self.keys.take(), transactions.keys().iter()));
-            self.has_history = transactions.first_transaction().is_some();
+            self.has_watch_history = transactions.first_transaction_context().is_some();
         } else {
-            self.sessions = None;
+            self.session_lifetimes = None;
             self.keys = None;
-            self.has_history = false;
+            self.has_watch_history = false;
         }
     }
 
     /// Returns the key-value pairs in a range, or `None` if the keys are unknown.
-    pub(crate) fn entries(&self, range: &Range) -> Option<Vec<(Bytes, kv::Entry)>> {
+    pub(crate) fn key_values(&self, range: &Range) -> Option<Vec<(Bytes, kv::Entry)>> {
         let keys = self.keys.as_ref()?;
         let in_range = keys.iter().filter(|(key, _)| range.contains(key));
         Some(in_range.map(|(key, (kv_entry, _version))| (key.clone(), kv_entry.clone())).collect())
@@ -131,7 +136,7 @@ impl State {
     }
 
     /// Returns the version counter of a key, which is 0 for an absent key. Returns `None` if the keys are unknown.
-    pub(crate) fn version(&self, key: &[u8]) -> Option<u64> {
+    pub(crate) fn key_version(&self, key: &[u8]) -> Option<u64> {
         let keys = self.keys.as_ref()?;
         Some(keys.get(key).map_or(0, |(_kv_entry, version)| *version))
     }

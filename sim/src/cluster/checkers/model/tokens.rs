@@ -99,7 +99,7 @@ pub(super) fn decode_change(entry: &[u8]) -> Option<Change> {
 }
 
 impl Enrollment {
-    pub(crate) fn token(&self, public_id: &str) -> Option<&Token> {
+    pub(crate) fn token_by_public_id(&self, public_id: &str) -> Option<&Token> {
         self.tokens.iter().find(|(key, _)| public_id_of(key) == public_id).map(|(_, token)| token)
     }
 

@@ -11,7 +11,7 @@ use rivven_cluster::primitives::to_usize;
 use rivven_cluster::session::Ordered;
 use rivven_cluster::sorted_map::SortedMap;
 
-use crate::cluster::checkers::{Rule, Verdict, broken};
+use crate::cluster::checkers::{Rule, Verdict, violated};
 
 /// Feature level from which the replication factor of a topic can change.
 pub(crate) const FACTOR_CHANGE_LEVEL: u16 = 7;
@@ -66,13 +66,13 @@ impl Topics {
         {
             let description =
                 format!("{command:?} at {} gives {refusal:?}, which is not true of {self:?}", position.index);
-            return broken(Rule::Model, description);
+            return violated(Rule::Model, description);
         }
         // The outcome by the model; `None` if the command must be refused.
         let model_outcome = match command {
             Command::CreateTopic { spec, assignments } => {
                 // The ID of a topic is the log index of the command that creates it.
-                self.create(TopicId::new(position.index.value()), spec, assignments, metadata)
+                self.create_topic(TopicId::new(position.index.value()), spec, assignments, metadata)
             }
             Command::DeleteTopic { topic: id } => self.0.remove(id).map(|_| Outcome::Changed),
             Command::AddPartitions { topic: id, from: previous_count, assignments } => self
@@ -98,7 +98,7 @@ impl Topics {
         if library_result.as_ref().ok() == model_outcome.as_ref() && library_topics == *self {
             return Ok(());
         }
-        broken(
+        violated(
             Rule::Model,
             format!(
                 "{command:?} at {} gives {library_result:?} and {library_topics:?}, not {model_outcome:?} and {self:?}",
@@ -109,7 +109,7 @@ impl Topics {
 
     /// Returns the topic whose replication factor has changed, with the new factor. That change is the only one that raises the
     /// version of a topic without a metadata command.
-    pub(super) fn find_factor_change(&self, metadata: &Metadata) -> Option<(TopicId, u16)> {
+    pub(super) fn find_replication_change(&self, metadata: &Metadata) -> Option<(TopicId, u16)> {
         for (id, library_topic) in metadata.topics() {
             if let Some(model_topic) = self.get(id)
                 && model_topic.version != library_topic.version
@@ -121,7 +121,7 @@ impl Topics {
     }
 
     /// Applies the change of a replication factor, and checks that it is valid, and that nothing else has changed.
-    pub(super) fn apply_factor_change(
+    pub(super) fn apply_replication_change(
         &mut self,
         id: TopicId,
         replication_factor: u16,
@@ -137,7 +137,7 @@ impl Topics {
         {
             return Ok(());
         }
-        broken(
+        violated(
             Rule::Model,
             format!("a change of a replication factor gives {library_topics:?}, not {self:?}"),
         )
@@ -177,7 +177,7 @@ impl Topics {
     }
 
     /// Creates a topic. Returns `None` if that must be refused.
-    fn create(
+    fn create_topic(
         &mut self,
         id: TopicId,
         spec: &TopicSpec,

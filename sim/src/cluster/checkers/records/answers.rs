@@ -20,7 +20,7 @@ const UNKNOWN_NODE: u64 = 0;
 const AFTER_ALL_EPOCHS: LeaderEpoch = LeaderEpoch::new(u64::MAX);
 
 impl ClientResponse {
-    fn partition(&self) -> Option<PartitionId> {
+    fn partition_id(&self) -> Option<PartitionId> {
         match self {
             ClientResponse::Acknowledged { partition, .. }
             | ClientResponse::Read { partition, .. }
@@ -45,20 +45,20 @@ impl Records {
 
     /// Returns the epoch in which `node` leads a partition, if it does.
     pub(crate) fn leader_epoch(&self, node: u64, id: PartitionId) -> Option<LeaderEpoch> {
-        self.leader_epochs.get(&(node, id)).copied()
+        self.checked_leader_epochs.get(&(node, id)).copied()
     }
 
     /// Checks that the end offset which `node` reports covers all that earlier leaders have committed (KIP-207).
     ///
     /// A response can be delayed until the node leads in a later epoch, so `request_epoch` takes precedence over the current epoch.
-    pub fn check_end(
+    pub fn check_end_offset(
         &self,
         node: u64,
         id: PartitionId,
         end: Offset,
         request_epoch: Option<LeaderEpoch>,
     ) -> Verdict {
-        let Some(current_epoch) = self.leader_epochs.get(&(node, id)) else { return Ok(()) };
+        let Some(current_epoch) = self.checked_leader_epochs.get(&(node, id)) else { return Ok(()) };
         let Some(committed) = self.committed.get(&id) else { return Ok(()) };
         let epoch = request_epoch.unwrap_or(*current_epoch);
         let omitted_batch = committed.batches.range(end..).find(|(_, batch)| batch.commit_epoch < epoch);
@@ -96,7 +96,7 @@ impl Records {
         let node_responses: Vec<(u64, ClientResponse)> =
             self.queued_responses.extract_if(.., |(responder, _)| *responder == node).collect();
         for (_, response) in node_responses {
-            let Some(id) = response.partition() else { continue };
+            let Some(id) = response.partition_id() else { continue };
             if metadata.partition(id).is_none() {
                 continue;
             }
@@ -131,8 +131,8 @@ impl Records {
     ) -> Option<String> {
         let mut first_violation = None;
         for response in core::mem::take(&mut self.unconfirmed_responses) {
-            let Some(id) = response.partition() else { continue };
-            if self.lost_in_recovery.contains(&id) {
+            let Some(id) = response.partition_id() else { continue };
+            if self.lost_in_forced_recovery.contains(&id) {
                 continue;
             }
             let Some(partition) = metadata.partition(id) else { continue };
@@ -161,7 +161,8 @@ impl Records {
         response: &ClientResponse,
     ) -> bool {
         let Some(end) = self.end_if_written_before(id, response, AFTER_ALL_EPOCHS) else { return false };
-        let lacks_records = |node: &NodeId| self.log(node.value(), id).is_some_and(|log| log.end() < end);
+        let lacks_records =
+            |node: &NodeId| self.written_log(node.value(), id).is_some_and(|log| log.end() < end);
         !partition.in_sync.iter().chain(&partition.eligible).any(lacks_records)
     }
 
@@ -176,7 +177,7 @@ impl Records {
         let partition_key_range =
             (id, Offset::default(), LeaderEpoch::default())..=(id, Offset::new(u64::MAX), epoch_bound);
         let mut earlier_batches = self
-            .written_records
+            .records_by_batch
             .range(partition_key_range)
             .filter(|((.., epoch), _)| *epoch < epoch_bound)
             .map(|((_, first_offset, _), encoded_records)| (*first_offset, encoded_records));
@@ -200,7 +201,7 @@ impl Records {
     }
 
     /// Checks that no committed record was reported to its producer as not written.
-    pub fn check_unwritten(&self) -> Verdict {
+    pub fn check_failed_writes_are_absent(&self) -> Verdict {
         for (id, committed) in &self.committed {
             if let Some(offset) =
                 self.unwritten_values.iter().find_map(|value| committed.offsets_by_value.get(value))
@@ -213,11 +214,11 @@ impl Records {
 
     /// Compares a response of `node` with the records that are committed so far.
     pub(super) fn check_response(&mut self, node: u64, response: &ClientResponse) -> Verdict {
-        let Some(id) = response.partition() else { return Ok(()) };
+        let Some(id) = response.partition_id() else { return Ok(()) };
         if self.has_unknown_baseline(id) {
             return Ok(());
         }
-        let may_have_lost_records = self.may_have_lost(id);
+        let may_have_lost_records = self.may_have_lost_records(id);
         let deleted_before = self.deleted_before(id);
         let committed = self.committed.entry(id).or_default();
         match response {
@@ -289,7 +290,7 @@ impl Records {
                 self.committed.get(&id).and_then(|baseline| baseline.batches.get(&batch.first));
             let read_meta = BatchMeta { epoch: batch.epoch, count: batch.count, stamp: batch.stamp };
             let has_committed_meta = committed_batch.is_some_and(|committed| committed.meta == read_meta);
-            let written_records = self.written_records.get(&(id, batch.first, batch.epoch));
+            let written_records = self.records_by_batch.get(&(id, batch.first, batch.epoch));
             if !has_committed_meta || written_records != Some(&batch.records) {
                 return violation(format!(
                     "a consumer has read a batch at {} of {id}, where {committed_batch:?} is committed",
@@ -303,7 +304,7 @@ impl Records {
     /// Returns the value of the committed record at an offset.
     fn committed_value(&self, id: PartitionId, offset: Offset) -> Option<Bytes> {
         let (first_offset, batch) = self.committed.get(&id)?.batches.range(..=offset).next_back()?;
-        let encoded_records = self.written_records.get(&(id, *first_offset, batch.meta.epoch))?;
+        let encoded_records = self.records_by_batch.get(&(id, *first_offset, batch.meta.epoch))?;
         let records = decode_records(encoded_records, batch.meta.count)?;
         let position = usize::try_from(offset.value() - first_offset.value()).ok()?;
         records.get(position).map(|record| record.value.clone())

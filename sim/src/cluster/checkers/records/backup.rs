@@ -7,7 +7,7 @@ use rivven_cluster::partition::metadata::{Holding, Metadata};
 
 use super::Records;
 use super::restored::{CommittedAtStart, Restored};
-use crate::cluster::checkers::{Rule, Verdict, broken};
+use crate::cluster::checkers::{Rule, Verdict, violated};
 
 impl Records {
     /// Records that a backup begins while the Raft log is committed up to `index`.
@@ -21,7 +21,7 @@ impl Records {
     /// Checks a node that was restored from the last backup. `newest_metadata` is that of the running cluster.
     pub fn check_backup(&self, restored: &Restored, newest_metadata: Option<&Metadata>) -> Verdict {
         let violation =
-            |description: String| broken(Rule::Survivor, format!("a backup of the cluster {description}"));
+            |description: String| violated(Rule::Survivor, format!("a backup of the cluster {description}"));
         if restored.last_index < self.committed_at_backup_start.index {
             return violation(format!(
                 "ends at index {}, before {}",
@@ -61,7 +61,7 @@ impl Records {
 
     /// Checks whether no node has written a batch, or a batch of another epoch is committed at its offset.
     fn contradicts_history(&self, id: PartitionId, batch: &Entry<Bytes>) -> bool {
-        let was_written = self.written_records.get(&(id, batch.first, batch.epoch)) == Some(&batch.records);
+        let was_written = self.records_by_batch.get(&(id, batch.first, batch.epoch)) == Some(&batch.records);
         let committed_batch =
             self.committed.get(&id).and_then(|committed| committed.batches.get(&batch.first));
         !was_written || committed_batch.is_some_and(|committed| committed.meta.epoch != batch.epoch)

@@ -25,7 +25,7 @@ impl Records {
 
     /// Returns whether a replica must agree with the baseline. After an unclean election, a replica is exempt until it knows
     /// of the election and is in sync again.
-    pub(super) fn follows_baseline(&self, node: u64, id: PartitionId, replica: &Replica) -> bool {
+    pub(super) fn must_match_baseline(&self, node: u64, id: PartitionId, replica: &Replica) -> bool {
         let Some(baseline_epoch) = self.baseline_epochs.get(&id) else { return true };
         let partition = &replica.view().partition;
         let is_in_sync = partition.in_sync.iter().any(|member| member.value() == node);
@@ -35,13 +35,13 @@ impl Records {
     /// Discards the committed records that the winner of an unclean election lacks.
     fn move_baseline(&mut self, winner_node: u64, id: PartitionId, winner: &Replica) {
         let winner_offsets = winner.log();
-        let winner_batches = self.log(winner_node, id).map(batches_by_offset).unwrap_or_default();
+        let winner_batches = self.written_log(winner_node, id).map(batches_by_offset).unwrap_or_default();
         let committed = self.committed.entry(id).or_default();
         let start_bounds = self.start_bounds.get(&id).copied().unwrap_or_default();
         self.superseded_baselines.push(SupersededBaseline {
-            id,
+            partition: id,
             committed: committed.clone(),
-            leader_start: start_bounds.leader_start,
+            highest_leader_start: start_bounds.highest_leader_start,
         });
         // Keeps the gapless run of committed batches that the winner has on its disk, from the start of its log.
         let durable_end = winner_offsets.durable;
@@ -62,7 +62,8 @@ impl Records {
         // Other replicas may have deleted records that the winner keeps, so their logs may start anywhere in the kept range.
         let deleted_end = self.deleted_before(id).min(kept_end);
         let highest_start = deleted_end.max(winner_offsets.start);
-        self.start_bounds.insert(id, StartBounds { leader_start: highest_start, ..StartBounds::default() });
+        self.start_bounds
+            .insert(id, StartBounds { highest_leader_start: highest_start, ..StartBounds::default() });
         // A backup in progress may lack the discarded records.
         self.committed_at_backup_start.ends.remove(&id);
         let nodes: Vec<u64> = self.logs.keys().copied().collect();
@@ -76,7 +77,7 @@ impl Records {
         self.checked_ends.remove(&(node, id));
         self.checked_states.remove(&(node, id));
         self.dropped_batches.remove(&(node, id));
-        self.leader_epochs.remove(&(node, id));
+        self.checked_leader_epochs.remove(&(node, id));
     }
 
     /// Records a forced recovery or a restore, after which the cluster continues with `survivor` alone. The committed records that
@@ -84,17 +85,17 @@ impl Records {
     pub fn on_recovery(&mut self, survivor: u64, survivor_logs: &Logs<()>) {
         for (id, committed) in &mut self.committed {
             let Some(log) = survivor_logs.get(*id) else {
-                self.lost_in_recovery.insert(*id);
+                self.lost_in_forced_recovery.insert(*id);
                 *committed = CommittedRecords::default();
                 continue;
             };
             let log_has_all_batches = committed.truncate_to_match(log);
             if !log_has_all_batches {
-                self.lost_in_recovery.insert(*id);
+                self.lost_in_forced_recovery.insert(*id);
             }
         }
         // A partition that the survivor lacks can be created again, and then reuses offsets and leader epochs.
-        self.written_records.retain(|(id, _, _), _| survivor_logs.get(*id).is_some());
+        self.records_by_batch.retain(|(id, _, _), _| survivor_logs.get(*id).is_some());
         self.appended_at.retain(|(id, _, _), _| survivor_logs.get(*id).is_some());
         self.logs = SortedMap::from([(survivor, survivor_logs.clone().without_tombstones())]);
         self.sent_watermarks.clear();
@@ -107,19 +108,19 @@ impl Records {
         self.checked_ends.clear();
         self.checked_states.clear();
         self.dropped_batches.clear();
-        self.leader_epochs.clear();
+        self.checked_leader_epochs.clear();
         self.queued_responses.clear();
     }
 
     /// Restores the committed records and the deletions that unclean elections discarded, if `survivor_logs` have them.
     fn undo_unclean_elections(&mut self, survivor_logs: &Logs<()>) {
         for mut superseded in core::mem::take(&mut self.superseded_baselines) {
-            let id = superseded.id;
+            let id = superseded.partition;
             let Some(log) = survivor_logs.get(id) else { continue };
             // The survivor's log may start as late as that of a leader before the election.
-            let restored_start = log.start().min(superseded.leader_start);
+            let restored_start = log.start().min(superseded.highest_leader_start);
             let start_bounds = self.start_bounds.entry(id).or_default();
-            start_bounds.leader_start = restored_start.max(start_bounds.leader_start);
+            start_bounds.highest_leader_start = restored_start.max(start_bounds.highest_leader_start);
             let log_has_all_batches = superseded.committed.truncate_to_match(log);
             let restored = superseded.committed;
             let committed = self.committed.entry(id).or_default();
@@ -129,7 +130,7 @@ impl Records {
                     .iter()
                     .any(|(first_offset, batch)| restored.batches.get(first_offset) != Some(batch));
                 if replaces_committed_batch || !log_has_all_batches {
-                    self.lost_in_recovery.insert(id);
+                    self.lost_in_forced_recovery.insert(id);
                 }
                 *committed = restored;
             }

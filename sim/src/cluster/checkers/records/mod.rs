@@ -32,10 +32,10 @@ use rivven_cluster::time::WallSeconds;
 
 pub use self::restored::Restored;
 use super::retained::RetentionHistory;
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 use crate::cluster::app::formats::{Origin, decode_records, origin_of};
 use crate::cluster::checkers::Exemption;
-use crate::cluster::observe::questions::questions;
+use crate::cluster::observe::questions::partition_requests_in;
 use crate::kit::quic::clock::WALL_START_SECONDS;
 
 mod answers;
@@ -47,7 +47,7 @@ mod retries;
 mod starts;
 
 /// Error of its wall clock, in seconds, that a leader does not notice.
-const CLOCK_TRUST_SECONDS: u64 = 90;
+const CLOCK_ERROR_TOLERANCE_SECONDS: u64 = 90;
 
 /// A batch without its records.
 type BatchHeader = Entry<()>;
@@ -58,7 +58,7 @@ struct StartBounds {
     /// Lower bound: the highest log start that was acknowledged to a client.
     acknowledged_start: Offset,
     /// Upper bound: the highest log start that any leader has had.
-    leader_start: Offset,
+    highest_leader_start: Offset,
 }
 
 /// The records of all partitions, as the checker knows them. A node is a `u64` in the keys of the maps.
@@ -71,22 +71,22 @@ pub struct Records {
     /// Partition logs of each node, with all writes that the node has submitted to its disk. They hold only batch headers.
     logs: SortedMap<u64, Logs<()>>,
     /// Encoded records of each batch that any node has written, by the first offset and the leader epoch of the batch.
-    written_records: SortedMap<(PartitionId, Offset, LeaderEpoch), Bytes>,
+    records_by_batch: SortedMap<(PartitionId, Offset, LeaderEpoch), Bytes>,
     /// Time at which each batch was appended, or `None` if a wrong wall clock has given it a timestamp, so that its age is not
     /// checked. Empty once a node's monotonic clock has jumped or drifted.
     appended_at: SortedMap<(PartitionId, Offset, LeaderEpoch), Option<Duration>>,
     /// Time at which each batch of a producer first reached a node, by the producer ID and the sequence number.
-    sent_at: SortedMap<(PartitionId, ProducerId, u64), Duration>,
+    arrived_at: SortedMap<(PartitionId, ProducerId, u64), Duration>,
     /// Time at which each batch without a stamp first reached a node, by its encoded records.
-    unstamped_sent_at: SortedMap<(PartitionId, Bytes), Duration>,
+    unstamped_arrived_at: SortedMap<(PartitionId, Bytes), Duration>,
     /// Time at which each node has submitted its latest write.
-    last_write_at: SortedMap<u64, Duration>,
+    last_write_submitted_at: SortedMap<u64, Duration>,
     /// Time at which the latest write of any node has completed.
     last_write_completed_at: Option<Duration>,
     /// Simulated time. `None` if the ages of records are not checked: the world never sets the time, or a clock has had a fault.
     now_for_age_checks: Option<Duration>,
     /// Whether the monotonic clock of some node has jumped or drifted.
-    are_clocks_uneven: bool,
+    has_monotonic_clock_fault: bool,
     /// Latest time that the wall clock has shown to the process of each node.
     wall_clocks: SortedMap<u64, WallSeconds>,
     /// The baseline of each partition.
@@ -102,7 +102,7 @@ pub struct Records {
     /// Retention of the topics.
     retention_history: RetentionHistory,
     /// Leader epoch in which each node was the leader at its last check.
-    leader_epochs: SortedMap<(u64, PartitionId), LeaderEpoch>,
+    checked_leader_epochs: SortedMap<(u64, PartitionId), LeaderEpoch>,
     /// State of each replica at its last check. An unchanged replica is not checked again.
     checked_states: SortedMap<(u64, PartitionId), ReplicaState>,
     /// Partitions of which the metadata has reported a possible loss.
@@ -115,7 +115,7 @@ pub struct Records {
     has_old_release: bool,
     /// Partitions that lost records when an operator rebuilt the cluster from one node. Clients that received those records may
     /// still report them.
-    lost_in_recovery: BTreeSet<PartitionId>,
+    lost_in_forced_recovery: BTreeSet<PartitionId>,
     /// Partitions that have lost a disk since all replicas were last in sync.
     partitions_with_lost_disk: BTreeSet<PartitionId>,
     /// Replicas that have ever lost their disks.
@@ -153,13 +153,13 @@ struct SentWatermark {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct ReplicaState {
     /// Epoch in which it leads the partition, if it does.
-    pub leads: Option<LeaderEpoch>,
+    pub leader_epoch: Option<LeaderEpoch>,
     /// Offset up to which it knows the records to be committed.
     pub high_watermark: Offset,
     /// Offset up to which its log is on the disk.
-    pub durable: Offset,
+    pub durable_end: Offset,
     /// Offset of its first record.
-    pub start: Offset,
+    pub log_start: Offset,
     /// Number of replicas that must be in sync.
     pub min_in_sync: usize,
 }
@@ -281,10 +281,10 @@ impl CommittedBatch {
 
 /// What was committed and deleted in a partition before an unclean election.
 struct SupersededBaseline {
-    id: PartitionId,
+    partition: PartitionId,
     committed: CommittedRecords,
-    /// [`StartBounds::leader_start`] before the election.
-    leader_start: Offset,
+    /// [`StartBounds::highest_leader_start`] before the election.
+    highest_leader_start: Offset,
 }
 
 /// What identifies a batch at a given offset.
@@ -313,32 +313,32 @@ fn all_node_keys(id: PartitionId) -> RangeInclusive<(PartitionId, u64)> {
 const TOPIC_VERSION_MAX: u32 = u32::MAX;
 
 fn violation(description: String) -> Verdict {
-    broken(Rule::Records, description)
+    violated(Rule::Records, description)
 }
 
 impl Records {
     /// Sets the simulated time.
     pub fn set_time(&mut self, now: Duration) {
-        self.now_for_age_checks = (!self.are_clocks_uneven).then_some(now);
+        self.now_for_age_checks = (!self.has_monotonic_clock_fault).then_some(now);
     }
 
     /// Stops checking ages: a node's monotonic clock has jumped or drifted. Returns whether any partition has
     /// committed records, whose ages now go unchecked.
     pub fn stop_checking_ages(&mut self) -> bool {
-        self.are_clocks_uneven = true;
+        self.has_monotonic_clock_fault = true;
         self.now_for_age_checks = None;
         self.appended_at.clear();
         !self.committed.is_empty()
     }
 
     /// Returns the log that `node` has written of a partition.
-    fn log(&self, node: u64, id: PartitionId) -> Option<&Log<()>> {
+    fn written_log(&self, node: u64, id: PartitionId) -> Option<&Log<()>> {
         self.logs.get(&node)?.get(id)
     }
 
     /// Returns the end of the log that `node` has written of a partition, or zero if there is none.
     fn log_end(&self, node: u64, id: PartitionId) -> Offset {
-        self.log(node, id).map(Log::end).unwrap_or_default()
+        self.written_log(node, id).map(Log::end).unwrap_or_default()
     }
 
     /// Returns the highest offset before which any node has deleted the records of a partition.
@@ -351,7 +351,7 @@ impl Records {
         self.logs.insert(node, durable.logs.clone().without_tombstones());
         self.checked_ends.retain(|(key_node, _), _| *key_node != node);
         self.checked_states.retain(|(key_node, _), _| *key_node != node);
-        self.leader_epochs.retain(|(key_node, _), _| *key_node != node);
+        self.checked_leader_epochs.retain(|(key_node, _), _| *key_node != node);
         self.reassignment_targets.retain(|(key_node, _), _| *key_node != node);
         self.dropped_batches.retain(|(key_node, _), _| *key_node != node);
         self.queued_responses.retain(|(key_node, _)| *key_node != node);
@@ -366,15 +366,17 @@ impl Records {
         }
         let Input::Request { request, .. } = input else { return };
         // A `Question` is a request for one partition. `plain` reduces each kind of append to a `Produce`.
-        for (_tag, partition, question) in questions(request) {
+        for (_tag, partition, question) in partition_requests_in(request) {
             if let PartitionRequest::Produce(produce) = question.plain()
                 && let Some(now) = self.now_for_age_checks
             {
                 match produce.stamp {
                     Some(stamp) => {
-                        self.sent_at.entry((partition, stamp.producer, stamp.sequence)).or_insert(now)
+                        self.arrived_at.entry((partition, stamp.producer, stamp.sequence)).or_insert(now)
                     }
-                    None => self.unstamped_sent_at.entry((partition, produce.records.clone())).or_insert(now),
+                    None => {
+                        self.unstamped_arrived_at.entry((partition, produce.records.clone())).or_insert(now)
+                    }
                 };
             }
             if let Question::Fencing(_, Produce { stamp: Some(stamp), .. }) = question {
@@ -402,7 +404,7 @@ impl Records {
     }
 
     /// Records the partitions for which committed metadata changes report a possible loss, even if no node has applied them yet.
-    pub fn record_losses(&mut self, deltas: &[Delta]) {
+    pub fn record_possible_losses(&mut self, deltas: &[Delta]) {
         for delta in deltas {
             if let Delta::MayHaveLost(partition) = delta {
                 self.unclean_partitions.insert(*partition);
@@ -412,7 +414,7 @@ impl Records {
 
     /// Records changes of the metadata on `node`.
     pub fn on_metadata_change(&mut self, node: u64, deltas: &[Delta]) {
-        self.record_losses(deltas);
+        self.record_possible_losses(deltas);
         for delta in deltas {
             if let Delta::Topic(topic) = delta {
                 self.retention_history.on_topic_change(node, *topic);
@@ -450,7 +452,7 @@ impl Records {
             *written_end = log_end.max(*written_end);
         }
         if let Some(now) = self.now_for_age_checks {
-            self.last_write_at.insert(node, now);
+            self.last_write_submitted_at.insert(node, now);
         }
         verdict
     }
@@ -472,7 +474,7 @@ impl Records {
     fn is_from_wrong_clock(&self, node: u64, timestamp: WallSeconds, now: Duration) -> bool {
         let true_wall_seconds = WALL_START_SECONDS + now.as_secs();
         let WallSeconds(timestamp_seconds) = timestamp;
-        let is_early = u64::from(timestamp_seconds) + CLOCK_TRUST_SECONDS < true_wall_seconds;
+        let is_early = u64::from(timestamp_seconds) + CLOCK_ERROR_TOLERANCE_SECONDS < true_wall_seconds;
         let is_later = |batch: &BatchHeader| batch.time > timestamp && batch.time != WallSeconds::UNKNOWN;
         let has_later_batch = |logs: &Logs<()>| logs.iter().any(|(_, log)| log.batches().any(is_later));
         is_early && !self.logs.get(&node).is_some_and(has_later_batch)
@@ -496,10 +498,10 @@ impl Records {
         if is_from_wrong_clock {
             self.forget_ages_of_untimed_batches(node, id);
         }
-        let is_leader = self.leader_epochs.get(&(node, id)) == Some(&batch.epoch);
+        let is_leader = self.checked_leader_epochs.get(&(node, id)) == Some(&batch.epoch);
         // Since its latest reading, a wall clock can have advanced by at most the duration of the run, which is `now`.
         let cannot_reach_batch_time = |wall_time: &WallSeconds| {
-            wall_time.plus(now + Duration::from_secs(CLOCK_TRUST_SECONDS)) < batch.time
+            wall_time.plus(now + Duration::from_secs(CLOCK_ERROR_TOLERANCE_SECONDS)) < batch.time
         };
         if is_leader
             && batch.time != WallSeconds::UNKNOWN
@@ -508,15 +510,15 @@ impl Records {
             return violation(format!("node {node} gives a batch of {id} a time far beyond its clock"));
         }
         let arrived_at = match batch.stamp {
-            Some(stamp) => self.sent_at.get(&(id, stamp.producer, stamp.sequence)),
-            None => self.unstamped_sent_at.get(&(id, batch.records.clone())),
+            Some(stamp) => self.arrived_at.get(&(id, stamp.producer, stamp.sequence)),
+            None => self.unstamped_arrived_at.get(&(id, batch.records.clone())),
         };
         let has_write_just_completed = self.last_write_completed_at == Some(now);
         let appended_at = if is_from_wrong_clock {
             None
         } else if has_write_just_completed && let Some(arrived_at) = arrived_at {
             // A batch that had to wait for the previous write dates from its request, or from that write if it began later.
-            let previous_write_at = self.last_write_at.get(&node).copied().unwrap_or_default();
+            let previous_write_at = self.last_write_submitted_at.get(&node).copied().unwrap_or_default();
             Some(previous_write_at.max(*arrived_at))
         } else {
             Some(now)
@@ -538,7 +540,7 @@ impl Records {
             self.check_append_time(node, id, batch, now)?;
         }
         let first_written_records = self
-            .written_records
+            .records_by_batch
             .entry((id, batch.first, batch.epoch))
             .or_insert_with(|| batch.records.clone());
         if *first_written_records != batch.records {
@@ -559,22 +561,22 @@ impl Records {
     }
 
     /// Checks the replicas of `node`, and its responses since the last check, after it has returned all its outputs.
-    pub fn on_drained(&mut self, node: u64, replicas: &Replicas, metadata: &Metadata) -> Verdict {
+    pub fn on_outputs_drained(&mut self, node: u64, replicas: &Replicas, metadata: &Metadata) -> Verdict {
         self.retention_history.record_changed_topics(node, metadata);
         for (id, replica) in replicas.iter() {
             self.sent_watermarks.remove(&(id, node));
             let view = replica.view();
             let log_extent = replica.log();
             let state = ReplicaState {
-                leads: replica.leads(),
+                leader_epoch: replica.leads(),
                 high_watermark: replica.high_watermark(),
-                durable: log_extent.durable,
-                start: log_extent.start,
+                durable_end: log_extent.durable,
+                log_start: log_extent.start,
                 min_in_sync: view.min_in_sync,
             };
             self.track_log_start(node, id, replica);
             self.detect_unclean_election(node, id, replica);
-            if !self.follows_baseline(node, id, replica) {
+            if !self.must_match_baseline(node, id, replica) {
                 self.forget_checks(node, id);
                 continue;
             }
@@ -582,9 +584,9 @@ impl Records {
             if !needs_check {
                 continue;
             }
-            self.check_new_leader(node, id, state.leads)?;
-            if let Some(epoch) = state.leads {
-                self.check_retries(node, id, epoch, replicas)?;
+            self.check_new_leader(node, id, state.leader_epoch)?;
+            if let Some(epoch) = state.leader_epoch {
+                self.check_remembers_retryable_batches(node, id, epoch, replicas)?;
             }
             let topic = metadata.topic(id.topic);
             if let Some(topic) = topic {
@@ -595,7 +597,7 @@ impl Records {
             self.check_dropped_batches(node, id, topic_version, replica)?;
             self.check_committed_records(node, id, state)?;
         }
-        self.retention_history.on_drained(node, metadata);
+        self.retention_history.on_outputs_drained(node, metadata);
         self.check_queued_responses(node, replicas, metadata)
     }
 
@@ -606,7 +608,7 @@ impl Records {
         for (id, state) in replicas {
             let needs_check = self.remember_state(node, *id, *state);
             if needs_check {
-                self.check_new_leader(node, *id, state.leads)?;
+                self.check_new_leader(node, *id, state.leader_epoch)?;
                 self.check_committed_records(node, *id, *state)?;
             }
         }
@@ -631,11 +633,11 @@ impl Records {
     /// it was replaced.
     fn check_new_leader(&mut self, node: u64, id: PartitionId, leader_epoch: Option<LeaderEpoch>) -> Verdict {
         let Some(epoch) = leader_epoch else { return Ok(()) };
-        if self.leader_epochs.get(&(node, id)) == Some(&epoch) {
+        if self.checked_leader_epochs.get(&(node, id)) == Some(&epoch) {
             return Ok(());
         }
         let Some(committed) = self.committed.get(&id) else { return Ok(()) };
-        let log = self.log(node, id);
+        let log = self.written_log(node, id);
         let batches_in_log = log.map(batches_by_offset).unwrap_or_default();
         let log_start = log.map(Log::start).unwrap_or_default();
         for batch in committed.batches.values() {
@@ -661,7 +663,8 @@ impl Records {
         topic_version: u32,
         replica: &Replica,
     ) -> Verdict {
-        let is_still_leader = replica.leads().is_some() && self.leader_epochs.contains_key(&(node, id));
+        let is_still_leader =
+            replica.leads().is_some() && self.checked_leader_epochs.contains_key(&(node, id));
         if !is_still_leader {
             return Ok(());
         }
@@ -675,7 +678,7 @@ impl Records {
         }
         let arrived_at = |batch: &&BatchHeader| {
             let stamp = batch.stamp?;
-            self.sent_at.get(&(id, stamp.producer, stamp.sequence))
+            self.arrived_at.get(&(id, stamp.producer, stamp.sequence))
         };
         if let Some(now) = self.now_for_age_checks
             && let Some(last_arrived_at) = dropped_by_retention.iter().filter_map(arrived_at).max()
@@ -694,7 +697,7 @@ impl Records {
         } else {
             None
         };
-        let Some(log) = self.log(node, id) else { return Ok(()) };
+        let Some(log) = self.written_log(node, id) else { return Ok(()) };
         let is_committed = |batch: &&BatchHeader| batch.end() <= replica.high_watermark();
         let remaining_bytes: u64 =
             log.batches().filter(is_committed).map(|batch| u64::from(batch.length)).sum();
@@ -711,24 +714,24 @@ impl Records {
     /// Checks the records below the high watermark of `node`. The leader's watermark defines what is committed, and
     /// all other replicas must agree.
     fn check_committed_records(&mut self, node: u64, id: PartitionId, state: ReplicaState) -> Verdict {
-        let previous_epoch = match state.leads {
-            Some(epoch) => self.leader_epochs.insert((node, id), epoch),
-            None => self.leader_epochs.remove(&(node, id)),
+        let previous_epoch = match state.leader_epoch {
+            Some(epoch) => self.checked_leader_epochs.insert((node, id), epoch),
+            None => self.checked_leader_epochs.remove(&(node, id)),
         };
         let dropped = self.dropped_batches.remove(&(node, id)).unwrap_or_default();
         let Some(log) = self.logs.get(&node).and_then(|logs| logs.get(id)) else { return Ok(()) };
         // The later of the epochs in which the node leads now or led at its last check; `None` for a follower. A former leader
         // may have committed records before it learned that it was replaced.
-        let latest_led_epoch = [state.leads, previous_epoch].into_iter().flatten().max();
+        let latest_led_epoch = [state.leader_epoch, previous_epoch].into_iter().flatten().max();
         // Records that are not on the disk yet are checked later, since they may have been truncated in the meantime.
-        let checkable_end = state.high_watermark.min(state.durable).min(log.end());
+        let checkable_end = state.high_watermark.min(state.durable_end).min(log.end());
         let checked_end = self.checked_ends.get(&(node, id)).copied().unwrap_or_default();
         if checkable_end <= checked_end {
             return Ok(());
         }
         // A follower may have restarted its log at a later offset, while its disk still holds the earlier records.
         let has_led = latest_led_epoch.is_some();
-        let unchecked_from = if has_led { checked_end } else { checked_end.max(state.start) };
+        let unchecked_from = if has_led { checked_end } else { checked_end.max(state.log_start) };
         let committed = self.committed.entry(id).or_default();
         let batches = dropped.iter().chain(log.batches());
         for batch in batches.filter(|batch| batch.end() > unchecked_from && batch.end() <= checkable_end) {
@@ -764,18 +767,18 @@ impl Records {
                 .count();
             let lacks_copies =
                 self.lowest_min_in_sync.get(&id).is_some_and(|required| copy_count < *required);
-            if lacks_copies && !self.lost_in_recovery.contains(&id) {
+            if lacks_copies && !self.lost_in_forced_recovery.contains(&id) {
                 return violation(format!(
                     "node {node} commits {} of {id} with only {copy_count} copies",
                     batch.first
                 ));
             }
-            committed.add(id, batch.first, meta, commit_epoch)?;
+            committed.add_batch(id, batch.first, meta, commit_epoch)?;
             let timestamp =
                 if batch.time == WallSeconds::UNKNOWN { WallSeconds::default() } else { batch.time };
             committed.timestamps.insert(batch.first, timestamp);
             if !self.allows_duplicate_values {
-                let records = self.written_records.get(&(id, batch.first, batch.epoch));
+                let records = self.records_by_batch.get(&(id, batch.first, batch.epoch));
                 let is_from_fencing_producer =
                     meta.stamp.is_some_and(|stamp| self.fencing_producers.contains(&stamp.producer));
                 committed.add_values(id, batch.first, meta.count, records, is_from_fencing_producer)?;
@@ -828,19 +831,19 @@ impl Records {
 
     /// Returns the numbers of the partitions of a topic to which any node has written.
     pub fn written_partitions(&self, topic: TopicId) -> BTreeSet<u32> {
-        self.written_records.keys().filter(|(id, ..)| id.topic == topic).map(|(id, ..)| id.number).collect()
+        self.records_by_batch.keys().filter(|(id, ..)| id.topic == topic).map(|(id, ..)| id.number).collect()
     }
 
     /// Returns the checks that were waived: one for each partition whose baseline may have moved, and one for each wiped replica.
     pub fn exemptions(&self) -> Vec<Exemption> {
         let loss_exemptions =
-            self.unclean_partitions.union(&self.lost_in_recovery).map(|_| Exemption::RecordsMayBeLost);
+            self.unclean_partitions.union(&self.lost_in_forced_recovery).map(|_| Exemption::RecordsMayBeLost);
         loss_exemptions.chain(self.wiped_replicas.iter().map(|_| Exemption::UncheckedCopy)).collect()
     }
 
     /// Returns whether a partition may have lost committed records, in an unclean election or a forced recovery.
-    pub fn may_have_lost(&self, id: PartitionId) -> bool {
-        self.unclean_partitions.contains(&id) || self.lost_in_recovery.contains(&id)
+    pub fn may_have_lost_records(&self, id: PartitionId) -> bool {
+        self.unclean_partitions.contains(&id) || self.lost_in_forced_recovery.contains(&id)
     }
 
     /// Returns whether the baseline of a partition is unknown, because an earlier release may have won an unclean election.
@@ -856,28 +859,28 @@ impl Records {
         id: PartitionId,
     ) -> Option<Range<Offset>> {
         let leader = committing_leader(metadata, running_nodes, id, metadata.partition(id)?);
-        if leader.is_none() || self.may_have_lost(id) {
+        if leader.is_none() || self.may_have_lost_records(id) {
             return None;
         }
         Some(self.deleted_before(id)..self.committed.get(&id)?.end)
     }
 
     /// Returns the offsets and values in the leader's log that no node has deleted, for a partition that may have lost records.
-    pub fn records_after_loss(
+    pub fn leader_records_after_loss(
         &self,
         metadata: &Metadata,
         running_nodes: &BTreeSet<u64>,
         id: PartitionId,
     ) -> Option<Vec<(Offset, Bytes)>> {
         let leader = committing_leader(metadata, running_nodes, id, metadata.partition(id)?)?;
-        if !self.may_have_lost(id) {
+        if !self.may_have_lost_records(id) {
             return None;
         }
-        let log = self.log(leader.value(), id)?;
+        let log = self.written_log(leader.value(), id)?;
         let deleted_before = self.deleted_before(id);
         let mut values = Vec::new();
         for batch in log.batches().filter(|batch| deleted_before <= batch.first) {
-            let Some(encoded_records) = self.written_records.get(&(id, batch.first, batch.epoch)) else {
+            let Some(encoded_records) = self.records_by_batch.get(&(id, batch.first, batch.epoch)) else {
                 continue;
             };
             let Some(records) = decode_records(encoded_records, batch.count) else { continue };
@@ -906,7 +909,7 @@ impl CommittedRecords {
     }
 
     /// Adds a committed batch. No batch of a producer may be committed twice.
-    fn add(
+    fn add_batch(
         &mut self,
         id: PartitionId,
         first_offset: Offset,
@@ -1013,8 +1016,8 @@ mod tests {
         let stamp = Some(Stamp { producer: ProducerId::new(7), sequence: 0 });
         let meta = BatchMeta { epoch: LeaderEpoch::new(1), count: 1, stamp };
         let mut committed = CommittedRecords::default();
-        assert_eq!(committed.add(PARTITION, Offset::new(0), meta, meta.epoch), Ok(()));
-        assert!(committed.add(PARTITION, Offset::new(1), meta, meta.epoch).is_err());
+        assert_eq!(committed.add_batch(PARTITION, Offset::new(0), meta, meta.epoch), Ok(()));
+        assert!(committed.add_batch(PARTITION, Offset::new(1), meta, meta.epoch).is_err());
     }
 
     #[test]
@@ -1025,7 +1028,7 @@ mod tests {
         assert!(records.check_response(1, &response).is_err());
         let meta = BatchMeta { epoch: LeaderEpoch::new(1), count: 1, stamp: Some(stamp) };
         let committed = records.committed.entry(PARTITION).or_default();
-        assert_eq!(committed.add(PARTITION, Offset::new(0), meta, meta.epoch), Ok(()));
+        assert_eq!(committed.add_batch(PARTITION, Offset::new(0), meta, meta.epoch), Ok(()));
         assert_eq!(records.check_response(1, &response), Ok(()));
         records.on_metadata_change(1, &[Delta::MayHaveLost(PARTITION)]);
         records.committed.clear();

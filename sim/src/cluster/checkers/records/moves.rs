@@ -6,13 +6,13 @@ use rivven_cluster::id::{NodeId, PartitionId};
 use rivven_cluster::partition::log::Log;
 use rivven_cluster::partition::metadata::Metadata;
 
-use super::{Records, Rule, Verdict, broken};
+use super::{Records, Rule, Verdict, violated};
 
 impl Records {
     /// Checks that each replica that is in sync or eligible has all committed records and deletions, unless its disk was lost.
     pub fn check_electable_replicas(&self, newest_metadata: &Metadata) -> Verdict {
         let is_checked =
-            |id: &PartitionId| !self.has_unknown_baseline(*id) && !self.lost_in_recovery.contains(id);
+            |id: &PartitionId| !self.has_unknown_baseline(*id) && !self.lost_in_forced_recovery.contains(id);
         for (id, committed) in self.committed.iter().filter(|(id, _)| is_checked(id)) {
             let Some(partition) = newest_metadata.partition(*id) else { continue };
             // The winner of an unclean election may move the baseline before that election is in `newest_metadata`.
@@ -35,7 +35,7 @@ impl Records {
                     self.describe_wrong_start(*id, log_start)
                 };
                 if let Some(description) = problem {
-                    return broken(
+                    return violated(
                         Rule::CompleteCopies,
                         format!("the log of {id} at node {node} {description}: {partition:?}"),
                     );
@@ -70,7 +70,7 @@ impl Records {
                 continue;
             }
             let may_lack_copies = self.has_unknown_baseline(id)
-                || self.lost_in_recovery.contains(&id)
+                || self.lost_in_forced_recovery.contains(&id)
                 || self.partitions_with_lost_disk.contains(&id);
             // While a partition recovers from an unclean election, its baseline may not have moved yet.
             if partition.is_recovering || may_lack_copies {
@@ -91,7 +91,7 @@ impl Records {
                 let description = format!(
                     "the move of {id} has ended with {complete_count} complete copies: {partition:?}"
                 );
-                return broken(Rule::CompleteCopies, description);
+                return violated(Rule::CompleteCopies, description);
             }
         }
         Ok(())

@@ -11,21 +11,21 @@ use super::{Records, Verdict, violation};
 
 impl Records {
     /// Checks that a new leader remembers the batches of earlier epochs that their producers may still retry.
-    pub(super) fn check_retries(
+    pub(super) fn check_remembers_retryable_batches(
         &self,
         node: u64,
         id: PartitionId,
         epoch: LeaderEpoch,
         replicas: &Replicas,
     ) -> Verdict {
-        let is_new_leader = self.leader_epochs.get(&(node, id)) != Some(&epoch);
+        let is_new_leader = self.checked_leader_epochs.get(&(node, id)) != Some(&epoch);
         if !is_new_leader {
             return Ok(());
         }
         let Some(now) = self.now_for_age_checks else { return Ok(()) };
         let Some(committed) = self.committed.get(&id) else { return Ok(()) };
         let may_be_retried = |stamp: &Stamp| {
-            let sent_at = self.sent_at.get(&(id, stamp.producer, stamp.sequence));
+            let sent_at = self.arrived_at.get(&(id, stamp.producer, stamp.sequence));
             sent_at.is_some_and(|sent_at| now < *sent_at + self.retry_window)
         };
         for (first_offset, batch) in &committed.batches {

@@ -19,7 +19,7 @@ impl Records {
 
     /// Tracks the log start of a replica that leads, or led at its last check. A leader reports a new start before it writes it.
     pub(super) fn track_log_start(&mut self, node: u64, id: PartitionId, replica: &Replica) {
-        let previous_epoch = self.leader_epochs.get(&(node, id)).copied();
+        let previous_epoch = self.checked_leader_epochs.get(&(node, id)).copied();
         let Some(leader_epoch) = replica.leads().or(previous_epoch) else { return };
         let start = replica.log().start;
         let deleted_before = self.deleted_before.entry(id).or_default();
@@ -28,14 +28,14 @@ impl Records {
             self.baseline_epochs.get(&id).is_some_and(|election_epoch| leader_epoch < *election_epoch);
         if !predates_unclean_election {
             let start_bounds = self.start_bounds.entry(id).or_default();
-            start_bounds.leader_start = start.max(start_bounds.leader_start);
+            start_bounds.highest_leader_start = start.max(start_bounds.highest_leader_start);
         }
     }
 
     /// Describes what is wrong with the log start of a replica that may be elected. Nothing is checked if a node of an earlier
     /// release takes part.
     pub(super) fn describe_wrong_start(&self, id: PartitionId, start: Offset) -> Option<String> {
-        let StartBounds { acknowledged_start, leader_start } =
+        let StartBounds { acknowledged_start, highest_leader_start: leader_start } =
             self.start_bounds.get(&id).copied().unwrap_or_default();
         if self.has_old_release {
             None

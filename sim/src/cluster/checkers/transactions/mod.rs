@@ -16,7 +16,7 @@ use rivven_cluster::sorted_map::SortedMap;
 
 pub use self::model::CommandContext;
 pub(crate) use self::model::{Keys, Model};
-use super::{Rule, Verdict, broken};
+use super::{Rule, Verdict, violated};
 use crate::cluster::app::formats::is_account_key;
 
 /// The results that follow from the log, and those that state machines and clients have seen.
@@ -88,9 +88,9 @@ impl Transactions {
             && let Some(Operation::Put { key, value, .. }) = first_operation
             && is_account_key(&key)
         {
-            self.account_transaction_indexes.entry(value).or_default().push(context.at);
+            self.account_transaction_indexes.entry(value).or_default().push(context.index);
         }
-        self.model_answers.insert(context.at, answer);
+        self.model_answers.insert(context.index, answer);
     }
 
     /// Executes a committed put, compare-and-set or get on the model.
@@ -109,12 +109,12 @@ impl Transactions {
     }
 
     /// Returns the context of the first transaction. From then on, the store records its changes for watches.
-    pub fn first_transaction(&self) -> Option<CommandContext> {
+    pub fn first_transaction_context(&self) -> Option<CommandContext> {
         self.model.first_transaction
     }
 
     /// Records the answer of a state machine to the transaction at an index.
-    pub fn record_answer(&mut self, index: LogIndex, answer: &Bytes) {
+    pub fn record_machine_answer(&mut self, index: LogIndex, answer: &Bytes) {
         self.machine_answers.entry(index).or_insert_with(|| answer.clone());
     }
 
@@ -147,7 +147,7 @@ impl Transactions {
 
     fn check_executed_at_most_once(&self) -> Verdict {
         if let Some(indexes) = self.account_transaction_indexes.values().find(|indexes| indexes.len() > 1) {
-            return broken(
+            return violated(
                 Rule::Transactions,
                 format!("one transaction was executed at the indexes {indexes:?}"),
             );
@@ -172,7 +172,7 @@ impl Transactions {
                 let description = format!(
                     "the transaction at index {index} was answered {actual:?}, the log says {expected:?}"
                 );
-                return broken(Rule::Transactions, description);
+                return violated(Rule::Transactions, description);
             }
         }
         Ok(())
@@ -182,7 +182,7 @@ impl Transactions {
     fn check_all_executed(&self, last_index: LogIndex) -> Verdict {
         for (index, _) in self.model_answers.range(..=last_index) {
             if !self.machine_answers.contains_key(index) {
-                return broken(
+                return violated(
                     Rule::Transactions,
                     format!("the transaction at index {index} was not executed"),
                 );
@@ -200,7 +200,7 @@ impl Transactions {
             let is_correct = matches!(expected, Some(Ok(expected)) if matches_model(transacted, expected));
             if !is_correct {
                 let description = format!("a client was answered {transacted:?}, the log says {expected:?}");
-                return broken(Rule::Transactions, description);
+                return violated(Rule::Transactions, description);
             }
         }
         Ok(())
@@ -242,8 +242,11 @@ mod tests {
             context.session = Some(SESSION);
             let mut sent = transaction.clone();
             tamper(&mut sent);
-            checker.record_answer(at, &map.apply_in(&context, &sent.encode()));
-            checker.execute(CommandContext { at, session: Some(SESSION), level: TRANSACTIONS }, transaction);
+            checker.record_machine_answer(at, &map.apply_in(&context, &sent.encode()));
+            checker.execute(
+                CommandContext { index: at, session: Some(SESSION), feature_level: TRANSACTIONS },
+                transaction,
+            );
         }
         checker
     }
@@ -255,8 +258,10 @@ mod tests {
         assert_eq!(checker.unmet_count(), 1);
         assert!(played(|sent| sent.conditions.clear()).check(index(6), index(6)).is_err());
         let mut checker = played(|_| {});
-        checker
-            .execute(CommandContext { at: index(7), session: None, level: TRANSACTIONS }, Transaction::new());
+        checker.execute(
+            CommandContext { index: index(7), session: None, feature_level: TRANSACTIONS },
+            Transaction::new(),
+        );
         assert_eq!(checker.check(index(7), index(6)), Ok(()), "no node has come that far");
         assert!(checker.check(index(7), index(7)).is_err(), "it was not executed");
     }

@@ -24,11 +24,11 @@ pub(crate) type Keys = SortedMap<Bytes, (Entry, u64)>;
 #[derive(Clone, Copy)]
 pub struct CommandContext {
     /// Log index of the command.
-    pub at: LogIndex,
+    pub index: LogIndex,
     /// ID of the session in which the command was sent, which is the log index at which the session was opened.
     pub session: Option<LogIndex>,
     /// Feature level of the cluster.
-    pub level: u16,
+    pub feature_level: u16,
 }
 
 /// The keys that the coordination workload has set. The commands of the application's clients are not modelled here.
@@ -40,13 +40,13 @@ pub(crate) struct Model {
     /// The context of the first successful transaction. From then on, the store records its changes for watches.
     pub(crate) first_transaction: Option<CommandContext>,
     /// Feature level of the last command, even if that was refused.
-    pub(crate) level: u16,
+    pub(crate) feature_level: u16,
 }
 
 impl Model {
     /// Executes a command on a single key, outside of a transaction.
     pub(crate) fn execute(&mut self, context: CommandContext, command: Command) {
-        self.level = context.level;
+        self.feature_level = context.feature_level;
         match command {
             Command::Put { key, value } => self.put_without_session(context, key, value),
             Command::CompareAndSet { key, expected, value } => {
@@ -65,14 +65,14 @@ impl Model {
         context: CommandContext,
         transaction: Transaction,
     ) -> Result<Transacted, Refusal> {
-        self.level = context.level;
+        self.feature_level = context.feature_level;
         let has_version_condition =
             transaction.conditions.iter().any(|(_, test)| matches!(test, Test::Version(_)));
-        if self.level < TRANSACTIONS {
-            return Err(Refusal::FeatureLevel { level: self.level });
+        if self.feature_level < TRANSACTIONS {
+            return Err(Refusal::FeatureLevel { level: self.feature_level });
         }
         // Versions came with the same feature level as system keys.
-        if self.level < SYSTEM_KEYS && has_version_condition {
+        if self.feature_level < SYSTEM_KEYS && has_version_condition {
             return Err(Refusal::Malformed);
         }
         if transaction.then.len() > OPERATIONS_MAX {
@@ -86,7 +86,7 @@ impl Model {
         }
         let outcomes =
             operations.into_iter().map(|operation| self.apply_operation(context, operation)).collect();
-        Ok(Transacted { is_met: do_conditions_hold, at: context.at, outcomes })
+        Ok(Transacted { is_met: do_conditions_hold, at: context.index, outcomes })
     }
 
     /// Deletes the keys of a session that ends at `index`.
@@ -115,15 +115,16 @@ impl Model {
     }
 
     /// Returns whether a range includes a key. A range that begins before the system keys excludes them.
-    pub(crate) fn covers(&self, range: &Range, key: &[u8]) -> bool {
-        let excludes_system_keys = self.level >= SYSTEM_KEYS && range.contains(KEY_BEFORE_SYSTEM_KEYS);
+    pub(crate) fn range_includes(&self, range: &Range, key: &[u8]) -> bool {
+        let excludes_system_keys =
+            self.feature_level >= SYSTEM_KEYS && range.contains(KEY_BEFORE_SYSTEM_KEYS);
         let is_hidden = excludes_system_keys && key.starts_with(SYSTEM_PREFIX.as_bytes());
         range.contains(key) && !is_hidden
     }
 
     /// Returns the keys that a range includes, with their entries.
-    pub(crate) fn keys_in(&self, range: &Range) -> impl Iterator<Item = (&Bytes, &Entry)> {
-        self.entries().filter(|(key, _)| self.covers(range, key))
+    pub(crate) fn entries_in(&self, range: &Range) -> impl Iterator<Item = (&Bytes, &Entry)> {
+        self.entries().filter(|(key, _)| self.range_includes(range, key))
     }
 
     fn conditions_hold(&self, transaction: &Transaction) -> bool {
@@ -131,7 +132,7 @@ impl Model {
     }
 
     /// Returns the operations that a transaction would execute.
-    pub(crate) fn branch<'a>(&self, transaction: &'a Transaction) -> &'a [Operation] {
+    pub(crate) fn selected_branch<'a>(&self, transaction: &'a Transaction) -> &'a [Operation] {
         if self.conditions_hold(transaction) { &transaction.then } else { &transaction.otherwise }
     }
 
@@ -164,7 +165,7 @@ impl Model {
                     new_ephemeral_count += 1;
                 }
             } else if let Operation::Delete(range) = operation {
-                deleted_count += self.keys_in(range).count();
+                deleted_count += self.entries_in(range).count();
                 if deleted_count > deleted_max {
                     return Err(Refusal::TooManyKeys);
                 }
@@ -185,17 +186,17 @@ impl Model {
                 Outcome::Put(self.put(context, key, value, is_ephemeral))
             }
             Operation::Delete(range) => {
-                let keys: Vec<Bytes> = self.keys_in(&range).map(|(key, _)| key.clone()).collect();
+                let keys: Vec<Bytes> = self.entries_in(&range).map(|(key, _)| key.clone()).collect();
                 let count = keys.len();
                 for key in keys {
-                    self.replace_entry(context.at, key, None);
+                    self.replace_entry(context.index, key, None);
                 }
                 Outcome::Deleted(to_u64(count))
             }
             Operation::Scan(scan) => {
                 let entries =
-                    self.keys_in(&scan.range).map(|(key, entry)| (key.clone(), entry.clone())).collect();
-                Outcome::Scanned(Page { entries, at: context.at, next: None })
+                    self.entries_in(&scan.range).map(|(key, entry)| (key.clone(), entry.clone())).collect();
+                Outcome::Scanned(Page { entries, at: context.index, next: None })
             }
             _ => unreachable!("no simulated client uses another operation"),
         }
@@ -215,13 +216,13 @@ impl Model {
         is_ephemeral: bool,
     ) -> Option<Entry> {
         // Below the feature level `INDEXES`, the log indexes in an entry are zero until the first transaction.
-        let has_log_indexes = self.level >= INDEXES || self.first_transaction.is_some();
-        let modified = if has_log_indexes { context.at } else { LogIndex::default() };
+        let has_log_indexes = self.feature_level >= INDEXES || self.first_transaction.is_some();
+        let modified = if has_log_indexes { context.index } else { LogIndex::default() };
         let previous_entry = self.entry(&key);
         let created = previous_entry.map_or(modified, |entry| entry.created);
         let previous_owner = previous_entry.and_then(|entry| entry.session);
         // From `INDEXES` on, a system key, such as that of a lock, keeps its owner even if another session writes it.
-        let keeps_owner = self.level >= INDEXES && key.starts_with(SYSTEM_PREFIX.as_bytes());
+        let keeps_owner = self.feature_level >= INDEXES && key.starts_with(SYSTEM_PREFIX.as_bytes());
         let session = if keeps_owner && previous_owner.is_some() {
             previous_owner
         } else if is_ephemeral {
@@ -229,14 +230,14 @@ impl Model {
         } else {
             None
         };
-        self.replace_entry(context.at, key, Some(Entry { value, created, modified, session }))
+        self.replace_entry(context.index, key, Some(Entry { value, created, modified, session }))
     }
 
     /// Replaces the entry of a key with `new_entry`, or deletes the key for `None`. Records the change, and returns the
     /// previous entry.
     fn replace_entry(&mut self, index: LogIndex, key: Bytes, new_entry: Option<Entry>) -> Option<Entry> {
         // Below the feature level `SYSTEM_KEYS`, writes are not counted, and each key has version 1.
-        let previous_version = if self.level >= SYSTEM_KEYS { self.version(&key) } else { 0 };
+        let previous_version = if self.feature_level >= SYSTEM_KEYS { self.version(&key) } else { 0 };
         let previous_entry = self.keys.remove(&key).map(|(entry, _version)| entry);
         if let Some(entry) = &new_entry {
             self.keys.insert(key.clone(), (entry.clone(), previous_version + 1));

@@ -8,7 +8,7 @@ use crate::cluster::app::Application;
 use crate::cluster::app::history::History;
 use crate::cluster::checkers::coordination::{Coordination, Observation};
 use crate::cluster::checkers::exemptions::Exemption;
-use crate::cluster::checkers::linearizability::{linearizable, linearizable_across_loss};
+use crate::cluster::checkers::linearizability::{check_linearizable, check_linearizable_across_loss};
 use crate::cluster::checkers::{Checkers, acknowledged, oracle};
 use crate::cluster::observe::coverage::Coverage;
 use crate::cluster::scenario::Scenario;
@@ -56,12 +56,12 @@ impl Checkers {
         // The oracle replays the calls in log order, and compares the results with those that the clients received.
         self.record_verdict(oracle::check(app, history, &self.applied_commands));
         self.check_liveness(shape, history);
-        self.check_claims();
+        self.check_results_against_model();
         self.count_final_checks();
-        self.record_verdict(self.records.check_unwritten());
+        self.record_verdict(self.records.check_failed_writes_are_absent());
         self.check_coordination_workload(shape);
         // Consumer groups keep their state in the key-value store.
-        let key_changes = self.coordination.as_ref().map(Coordination::changes).unwrap_or_default();
+        let key_changes = self.coordination.as_ref().map(Coordination::key_changes).unwrap_or_default();
         self.record_verdict(self.groups.check_revocations(key_changes, &self.records));
         if let Some(coordination) = &self.coordination {
             for (mark, count) in coordination.marks() {
@@ -72,11 +72,11 @@ impl Checkers {
             return Ok(());
         }
         let verdict = match self.forced_recovery_at {
-            None => linearizable(app, history)?,
+            None => check_linearizable(app, history)?,
             // A forced recovery may lose acknowledged writes.
             Some(recovery_at) => {
                 let recovery_at_ns = saturating_u64(recovery_at.as_nanos());
-                linearizable_across_loss(app, history, recovery_at_ns, |operation| {
+                check_linearizable_across_loss(app, history, recovery_at_ns, |operation| {
                     self.applied_commands.has_applied(operation)
                 })?
             }
@@ -112,15 +112,15 @@ impl Checkers {
                     }
                 }
                 // The checker has missed a committed entry, so the observations go unchecked.
-                None => self.exempt(Exemption::IncompleteLog),
+                None => self.record_exemption(Exemption::IncompleteLog),
             }
         }
         // The checker of access control needs the whole log too.
         if self.access.has_missed_entry {
-            self.exempt(Exemption::IncompleteLog);
+            self.record_exemption(Exemption::IncompleteLog);
         }
         for exemption in self.records.exemptions() {
-            self.exempt(exemption);
+            self.record_exemption(exemption);
         }
     }
 }

@@ -15,13 +15,13 @@ impl Checkers {
     pub fn on_disk_wiped(&mut self, node: u64) {
         self.databases.allow_missing_state(node);
         self.wiped_nodes.insert(node);
-        self.last_index_at_wipe = self.last_index;
+        self.highest_log_index_at_wipe = self.highest_log_index;
         self.quarantined_nodes.remove(&node);
         // A foreign node stays marked as damaged, which keeps the checks of its disk off.
-        if !self.one_cluster.is_foreign(node) {
+        if !self.split_brain.is_foreign(node) {
             self.damaged_nodes.remove(&node);
         }
-        self.committed.on_disk_wiped(node);
+        self.committed_log.on_disk_wiped(node);
         self.durable_promises.on_disk_wiped(node);
         self.stored_state.on_disk_wiped(node);
         self.records.on_disk_wiped(node);
@@ -34,14 +34,14 @@ impl Checkers {
 
     /// Returns whether an entry was committed that was appended after the latest wipe of any disk.
     pub fn has_committed_since_wipe(&self) -> bool {
-        self.commit_index > self.last_index_at_wipe
+        self.highest_commit_index > self.highest_log_index_at_wipe
     }
 
     /// Records that a process of `node` started on an empty store, because it has quarantined a damaged one. That must not
     /// happen on a sound disk.
     pub fn on_start_after_quarantine(&mut self, node: u64) {
         // Until its first write, a node finds the same quarantined store at each start.
-        let is_still_quarantined = self.awaiting_first_write.contains(&node);
+        let is_still_quarantined = self.nodes_awaiting_first_write.contains(&node);
         if !self.is_damaged(node) && !is_still_quarantined {
             let (rule, description) = if self.nodes_with_corrupt_records.contains(&node) {
                 (Rule::Repair, "quarantines its store, although only records are damaged")
@@ -52,7 +52,7 @@ impl Checkers {
         }
         self.nodes_with_corrupt_records.remove(&node);
         self.on_disk_wiped(node);
-        self.awaiting_first_write.insert(node);
+        self.nodes_awaiting_first_write.insert(node);
         self.quarantined_nodes.insert(node);
         self.on_start(node, &Durable::default());
     }
@@ -69,7 +69,7 @@ impl Checkers {
 
     /// Records that the disk of `node` may have lost or changed data without an error.
     pub fn mark_damaged(&mut self, node: u64) {
-        self.exempt(Exemption::DamagedNodeExcused);
+        self.record_exemption(Exemption::DamagedNodeExcused);
         self.damaged_nodes.insert(node);
     }
 
@@ -119,17 +119,17 @@ impl Checkers {
 
     /// Records that a process of `node` started with this durable state.
     pub fn on_start(&mut self, node: u64, durable: &Durable) {
-        if self.one_cluster.is_foreign(node) {
+        if self.split_brain.is_foreign(node) {
             return;
         }
         // A sole voter leads before its term is durable, so it may use the same terms again after a restart.
-        if self.latest_leader.node == node {
+        if self.latest_leadership.node == node {
             self.cluster_time.forget_terms_after(durable.hard_state.term);
         }
         self.request_replies.on_start(node);
         self.access.on_start(node);
         self.fencing_tokens.on_start(node);
-        self.steps.on_start(node);
+        self.step_budgets.on_start(node);
         self.state_machines.on_start(node);
         self.compaction.on_start(node);
         self.links.on_start(node);
@@ -147,7 +147,7 @@ impl Checkers {
                 format!("node {node} finds damaged records on a sound disk: {damage}"),
             );
         }
-        self.replayed_log.on_written(&durable.entries);
+        self.replayed_log.on_entries_written(&durable.entries);
         self.check_durability(node, durable);
         self.formation.record_state(node, formation_state);
         let verdict = self.log_matching.on_start(node, durable);
@@ -155,7 +155,7 @@ impl Checkers {
         self.monotonicity.on_start(node);
         self.append_only.on_start(node);
         self.gossip.on_start(node);
-        self.metadata.on_start(node);
+        self.metadata_rules.on_start(node);
         self.records.on_start(node, durable);
         let snapshot_index = durable.snapshot.as_ref().map(|snapshot| snapshot.at.index);
         self.applied_commands.on_start(node, snapshot_index);

@@ -11,8 +11,8 @@ use rivven_cluster::raft::Snapshot;
 use rivven_cluster::state_machine::StateMachine;
 
 use crate::cluster::app::{Application, Executed, Recorded, SessionEnd};
-use crate::cluster::checkers::databases::Contents;
-use crate::cluster::checkers::state_machine_safety::Describe;
+use crate::cluster::checkers::databases::DatabaseContents;
+use crate::cluster::checkers::state_machine_safety::DescribeCommand;
 use crate::cluster::checkers::{Checkers, Exemption, InjectedDivergence, resources};
 use crate::kit::rule::Rule;
 
@@ -23,8 +23,13 @@ const INITIAL_MACHINE_VERSION: u16 = 1;
 
 impl Checkers {
     /// Checks the commands that `node` has applied.
-    pub fn on_execute(&mut self, app: &impl Describe, node: u64, executed_commands: &[Executed]) {
-        if self.one_cluster.is_foreign(node) {
+    pub fn check_executed_commands(
+        &mut self,
+        app: &impl DescribeCommand,
+        node: u64,
+        executed_commands: &[Executed],
+    ) {
+        if self.split_brain.is_foreign(node) {
             return;
         }
         for command in executed_commands {
@@ -34,12 +39,12 @@ impl Checkers {
                 coordination.on_execute(command);
             }
         }
-        self.applied_commands.on_drained(node);
+        self.applied_commands.on_outputs_drained(node);
     }
 
     /// Checks the application's own invariants on the state machine of `node`.
-    pub fn check_application<A: Application>(&mut self, app: &A, node: u64, machine: &A::Machine) {
-        if self.one_cluster.is_foreign(node) {
+    pub fn check_application_invariants<A: Application>(&mut self, app: &A, node: u64, machine: &A::Machine) {
+        if self.split_brain.is_foreign(node) {
             return;
         }
         self.count_check(Rule::Application);
@@ -50,7 +55,7 @@ impl Checkers {
 
     /// Records the ends of sessions that `node` has reported to its state machine.
     pub fn on_sessions_ended(&mut self, node: u64, session_ends: &[SessionEnd]) {
-        if !self.one_cluster.is_foreign(node)
+        if !self.split_brain.is_foreign(node)
             && let Some(coordination) = &mut self.coordination
         {
             for session_end in session_ends {
@@ -111,13 +116,13 @@ impl Checkers {
 
     /// Records that a fault makes a state machine return wrong results from now on, which some node must report.
     pub fn expect_divergence(&mut self) {
-        self.divergence = InjectedDivergence::Unreported;
+        self.injected_divergence = InjectedDivergence::Unreported;
     }
 
     /// Checks that some node has reported the wrong results of `node`.
     pub fn check_divergence_reported(&mut self, node: u64) {
         self.count_check(Rule::Divergence);
-        if self.divergence == InjectedDivergence::Unreported {
+        if self.injected_divergence == InjectedDivergence::Unreported {
             self.record_violation(
                 Rule::Divergence,
                 format!("node {node} has returned wrong results for seconds, and no node reports it"),
@@ -128,18 +133,22 @@ impl Checkers {
     /// Records the calls by which a node has changed a state machine with a database.
     pub(crate) fn record_database_calls<M: StateMachine>(&mut self, node: u64, process: &Node<Recorded<M>>) {
         let calls = process.state_machine().take_changes();
-        if !self.one_cluster.is_foreign(node) {
+        if !self.split_brain.is_foreign(node) {
             self.databases.record_calls(node, &calls);
         }
     }
 
     /// Records a restore, if a state machine with a database has finished one since the last call. The node may keep its
     /// log, so its writes do not show the restore.
-    pub(crate) fn on_restore<M: StateMachine>(&mut self, node: u64, process: &Node<Recorded<M>>) {
+    pub(crate) fn record_finished_restore<M: StateMachine>(
+        &mut self,
+        node: u64,
+        process: &Node<Recorded<M>>,
+    ) {
         let machine = process.state_machine();
         let has_database = machine.stored().is_some();
         // While an executor task is pending, the restore may still be in progress.
-        if has_database && process.pending_task().is_none() && machine.take_restored() {
+        if has_database && process.pending_task().is_none() && machine.take_unreported_restore() {
             self.databases.allow_missing_state(node);
             // As after the start of a process, the next command follows the restored state.
             let restored_index = process.machine_status().applied;
@@ -158,13 +167,13 @@ impl Checkers {
     pub(crate) fn adopt_survivor_database(
         &mut self,
         app: &impl Application,
-        database: Option<Contents>,
+        database: Option<DatabaseContents>,
         durable: &Durable,
     ) {
         let Some(database) = database else { return };
         let Some(resume_index) = durable.continues_at() else { return };
-        self.databases.adopt(app, &database, resume_index);
-        self.applied_commands.adopt_database(database.index, resume_index);
+        self.databases.adopt_survivor_rows(app, &database, resume_index);
+        self.applied_commands.adopt_database(database.last_call_index, resume_index);
     }
 
     /// Checks the size of the journal, the recent commands in a node's database. It may exceed its target size only for peers
@@ -180,12 +189,12 @@ impl Checkers {
     }
 
     /// Checks what a node has found in its database when it started.
-    pub fn check_database(&mut self, app: &impl Application, node: u64, contents: &Contents) {
+    pub fn check_database(&mut self, app: &impl Application, node: u64, contents: &DatabaseContents) {
         // After an injected divergence, a database need not match the log.
-        if self.divergence != InjectedDivergence::None {
-            self.exempt(Exemption::UncheckedCopy);
-        } else if !self.has_stopped_checking && !self.one_cluster.is_foreign(node) {
-            let verdict = self.databases.check(app, node, contents);
+        if self.injected_divergence != InjectedDivergence::None {
+            self.record_exemption(Exemption::UncheckedCopy);
+        } else if !self.has_stopped_checking && !self.split_brain.is_foreign(node) {
+            let verdict = self.databases.check_contents(app, node, contents);
             self.record_check(Rule::Database, verdict);
         }
     }

@@ -14,7 +14,7 @@ use crate::cluster::checkers::election_safety::ElectionSafety;
 use crate::cluster::checkers::exemptions::Exemption;
 use crate::cluster::checkers::log_matching::LogMatching;
 use crate::cluster::storage::offline::SurvivorState;
-use crate::kit::rule::{Rule, broken};
+use crate::kit::rule::{Rule, violated};
 
 impl Checkers {
     /// Returns whether the cluster has ever formed.
@@ -23,28 +23,28 @@ impl Checkers {
     }
 
     /// Returns whether the disk of `node` records that it belongs to a cluster.
-    pub fn is_member(&self, node: u64) -> bool {
+    pub fn has_membership_on_disk(&self, node: u64) -> bool {
         self.durable_promises.is_member(node)
     }
 
     /// Returns the membership after the last committed change.
     pub fn members(&self) -> &Membership {
-        self.committed.members()
+        self.committed_log.members()
     }
 
     /// Returns the nodes that were removed from the cluster.
     pub fn removed_nodes(&self) -> impl Iterator<Item = u64> {
-        self.committed.members().removed().iter().map(|node| node.value())
+        self.committed_log.members().removed().iter().map(|node| node.value())
     }
 
     /// Checks that the ID that a joining node is given (its *enrollment*) was never used before.
     pub fn on_enroll(&mut self, node: NodeId) {
         let is_first_enrollment = self.enrolled_ids.insert(node);
-        let verdict = if is_first_enrollment && !self.is_member(node.value()) {
+        let verdict = if is_first_enrollment && !self.has_membership_on_disk(node.value()) {
             Ok(())
         } else {
             // This falls under the rule about forced recoveries, which can lose the record of an enrollment.
-            broken(Rule::Survivor, format!("the ID {node} is given to a second node"))
+            violated(Rule::Survivor, format!("the ID {node} is given to a second node"))
         };
         self.record_check(Rule::Survivor, verdict);
     }
@@ -65,12 +65,12 @@ impl Checkers {
         if was_rule_enabled {
             self.ignored_rules.remove(&Rule::OneCluster);
         }
-        self.one_cluster.excuse_until(writes_allowed_until);
+        self.split_brain.allow_writes_to_both_until(writes_allowed_until);
     }
 
     /// Checks that an initial member with a new disk has not bootstrapped again, even if no client has written to it yet.
     pub(crate) fn check_no_second_bootstrap(&mut self, node: u64) {
-        let is_in_second_cluster = self.one_cluster.is_foreign(node);
+        let is_in_second_cluster = self.split_brain.is_foreign(node);
         if is_in_second_cluster {
             self.record_violation(
                 Rule::OneCluster,
@@ -91,50 +91,54 @@ impl Checkers {
         // The index at which the new log begins, as the recovery has recorded it; 0 if it has recorded none.
         let log_continues_at = recovered_state.continues_at().unwrap_or_default();
         if let Some(snapshot) = &recovered_state.snapshot {
-            self.databases.forget_after(snapshot.at.index);
+            self.databases.forget_calls_after(snapshot.at.index);
         }
         // The results that clients have seen are checked against the old log, before the model forgets that log.
-        self.check_claims();
+        self.check_results_against_model();
         if let Some(model) = &mut self.model {
             model.on_recovery(log_continues_at);
         }
-        self.exempt(Exemption::LostWrites);
+        self.record_exemption(Exemption::LostWrites);
         self.count_check(Rule::Survivor);
         self.health.members_changed_at = self.now;
         self.record_verdict(self.fencing_tokens.check_recovery_term(
             node,
             recovered_state.hard_state.term,
-            self.latest_leader.term,
+            self.latest_leadership.term,
         ));
         // The committed entries after the common prefix with the survivor's log are lost.
-        let survivor_log = self.log_matching.prefixes_of(&survivor_state.durable);
-        let common_prefix_end = self.committed.common_prefix_end(&survivor_log);
-        self.applied_commands.on_recovery(common_prefix_end, self.last_index);
-        self.metadata.on_recovery(common_prefix_end);
+        let survivor_log = self.log_matching.prefixes_on_disk(&survivor_state.durable);
+        let common_prefix_end = self.committed_log.last_common_index(&survivor_log);
+        self.applied_commands.on_recovery(common_prefix_end, self.highest_log_index);
+        self.metadata_rules.on_recovery(common_prefix_end);
         self.records.on_recovery(node, &recovered_state.logs);
-        self.committed.on_recovery(recovered_state);
-        self.durable_promises.on_recovery(node, recovered_state);
+        self.committed_log.on_recovery(recovered_state);
+        self.durable_promises.on_forced_recovery(node, recovered_state);
         // The recovery has rewritten the store, so its earlier states no longer count.
         self.stored_state.on_disk_wiped(node);
         self.session_ids.on_recovery();
         self.fencing_tokens.on_recovery();
-        self.replayed_log.on_recovery();
+        self.replayed_log.on_forced_recovery();
         self.access.on_recovery(&survivor_state.durable);
         self.survivor_metadata.on_recovery(node, &survivor_state.holdings);
         if let Some(coordination) = &mut self.coordination {
-            coordination.on_recovery(&survivor_state.durable, self.last_index, log_continues_at);
+            coordination.on_forced_recovery(
+                &survivor_state.durable,
+                self.highest_log_index,
+                log_continues_at,
+            );
         }
         self.forced_recovery_at = Some(self.now);
         self.links.is_after_forced_recovery = true;
-        self.clients_after_recovery.on_recovery(self.last_index);
-        self.groups.on_recovery();
+        self.clients_after_recovery.on_recovery(self.highest_log_index);
+        self.groups.on_forced_recovery();
         // These checkers start over, because all that they know is about the lost cluster.
         self.controller = Controller::default();
-        self.cluster_time = self.cluster_time.cleared();
+        self.cluster_time = self.cluster_time.without_history();
         self.read_indexes = Default::default();
         self.readiness = Default::default();
-        self.commit_index = Default::default();
-        self.latest_leader = Default::default();
+        self.highest_commit_index = Default::default();
+        self.latest_leadership = Default::default();
         self.log_matching = LogMatching::default();
         self.elections = ElectionSafety::default();
     }
@@ -146,14 +150,14 @@ impl Checkers {
 
     /// Records that `node` halts or refuses to start because the cluster uses a feature level that it does not
     /// support.
-    pub fn on_outdated(&mut self, node: u64) {
-        let verdict = self.features.check_outdated_report(node);
+    pub fn on_unsupported_feature_level(&mut self, node: u64) {
+        let verdict = self.features.check_unsupported_level_report(node);
         self.record_verdict(verdict);
     }
 
     /// Records that `node` halts or refuses to start because its binary does not support the cluster's version of the state
     /// machine. That is correct only if the binary was rolled back: otherwise, the version was raised too early.
-    pub fn on_unsupported_rules(&mut self, node: u64, was_rolled_back: bool, error: &str) {
+    pub fn on_unsupported_version(&mut self, node: u64, was_rolled_back: bool, error: &str) {
         if !was_rolled_back {
             self.record_violation(
                 Rule::Features,

@@ -8,25 +8,25 @@ use rivven_cluster::partition::replicas::Replicas;
 
 use crate::cluster::checkers::groups::GroupReport;
 use crate::cluster::checkers::records::{ClientResponse, ReplicaState, Restored};
-use crate::cluster::checkers::{Checkers, newest_metadata};
+use crate::cluster::checkers::{Checkers, find_latest_metadata};
 use crate::kit::rule::Rule;
 
 impl Checkers {
     /// Checks the metadata of `node` after a step. Returns whether it has changed since the previous check.
     pub fn check_metadata(&mut self, node: u64, metadata: &Metadata) -> bool {
-        if self.one_cluster.is_foreign(node) {
+        if self.split_brain.is_foreign(node) {
             return false;
         }
-        let verdict = self.survivor_metadata.on_drained(node, metadata);
+        let verdict = self.survivor_metadata.on_outputs_drained(node, metadata);
         self.record_verdict(verdict);
         // Read this first, because the next call marks the change as checked.
-        let has_changed = self.metadata.has_unchecked_change(node);
-        let verdict = self.metadata.on_drained(node, metadata);
+        let has_changed = self.metadata_rules.has_unchecked_change(node);
+        let verdict = self.metadata_rules.on_outputs_drained(node, metadata);
         self.record_verdict(verdict);
         self.count_check_if(Rule::Metadata, has_changed);
         if has_changed
             && !self.ignored_rules.contains(&Rule::Records)
-            && let Some(latest_metadata) = newest_metadata(&self.replayed_log, &self.metadata)
+            && let Some(latest_metadata) = find_latest_metadata(&self.replayed_log, &self.metadata_rules)
         {
             self.record_verdict(self.records.check_electable_replicas(latest_metadata));
         }
@@ -44,7 +44,12 @@ impl Checkers {
             ClientResponse::End { partition, end: end_offset, request_epoch } => {
                 // Earlier releases may report a stale end offset of a partition, so only nodes of this release are checked.
                 if self.features.supports_latest_level(node) {
-                    self.record_verdict(self.records.check_end(node, partition, end_offset, request_epoch));
+                    self.record_verdict(self.records.check_end_offset(
+                        node,
+                        partition,
+                        end_offset,
+                        request_epoch,
+                    ));
                 }
             }
             ClientResponse::Acknowledged { .. }
@@ -67,8 +72,8 @@ impl Checkers {
     }
 
     /// Checks what a member of the consumer group reports about the records that were delivered to it.
-    pub fn on_delivery(&mut self, report: GroupReport) {
-        let verdict = self.groups.on_delivery(report, &self.records);
+    pub fn on_group_report(&mut self, report: GroupReport) {
+        let verdict = self.groups.on_report(report, &self.records);
         self.record_check(Rule::Groups, verdict);
     }
 
@@ -80,8 +85,8 @@ impl Checkers {
     /// Checks a node that was restored from the backup that began at [`Self::on_backup_start`].
     pub fn check_backup(&mut self, restored_node: &Restored) {
         // The topics of the backup are compared with the model of the log later. The records are checked here.
-        self.claim_backup(restored_node);
-        let latest_metadata = newest_metadata(&self.replayed_log, &self.metadata);
+        self.defer_backup_topics_check(restored_node);
+        let latest_metadata = find_latest_metadata(&self.replayed_log, &self.metadata_rules);
         let verdict = self.records.check_backup(restored_node, latest_metadata);
         // The rule about the survivor of a forced recovery covers backups, too.
         self.record_check(Rule::Survivor, verdict);
@@ -89,21 +94,21 @@ impl Checkers {
 
     /// Checks the replicas of `node`, if it has any.
     pub fn check_replicas(&mut self, node: u64, replicas: Option<&Replicas>, node_metadata: &Metadata) {
-        if !self.one_cluster.is_foreign(node)
+        if !self.split_brain.is_foreign(node)
             && let Some(replicas) = replicas
         {
-            let verdict = self.records.on_drained(node, replicas, node_metadata);
+            let verdict = self.records.on_outputs_drained(node, replicas, node_metadata);
             self.record_verdict(verdict);
             let latest_metadata =
-                newest_metadata(&self.replayed_log, &self.metadata).unwrap_or(node_metadata);
+                find_latest_metadata(&self.replayed_log, &self.metadata_rules).unwrap_or(node_metadata);
             let verdict = self.records.check_reassignments(node, node_metadata, latest_metadata);
             self.record_verdict(verdict);
         }
     }
 
     /// Tracks the log start offsets of the replicas of `node`. Call it after a step that skips [`Self::check_replicas`].
-    pub fn record_deletions(&mut self, node: u64, replicas: Option<&Replicas>) {
-        if !self.one_cluster.is_foreign(node)
+    pub fn track_log_starts(&mut self, node: u64, replicas: Option<&Replicas>) {
+        if !self.split_brain.is_foreign(node)
             && let Some(replicas) = replicas
         {
             self.records.track_log_starts(node, replicas);
@@ -112,7 +117,7 @@ impl Checkers {
 
     /// Checks the replicas of a node of an earlier release, which exposes only a [`ReplicaState`] for each.
     pub fn check_old_release_replicas(&mut self, node: u64, replicas: &[(PartitionId, ReplicaState)]) {
-        if !self.one_cluster.is_foreign(node) {
+        if !self.split_brain.is_foreign(node) {
             let verdict = self.records.check_old_release(node, replicas);
             self.record_verdict(verdict);
         }

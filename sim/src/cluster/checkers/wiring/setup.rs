@@ -14,7 +14,7 @@ use crate::cluster::checkers::disruption::Disruption;
 use crate::cluster::checkers::exemptions::Exemption;
 use crate::cluster::checkers::features::Features;
 use crate::cluster::checkers::machines::StateMachines;
-use crate::cluster::checkers::recovery::Recovery;
+use crate::cluster::checkers::recovery::RecoveryPeriod;
 use crate::cluster::checkers::service::Service;
 use crate::cluster::checkers::state_machine_safety::StateMachineSafety;
 use crate::cluster::checkers::steps::Steps;
@@ -28,7 +28,7 @@ use crate::kit::rule::Rule;
 impl Checkers {
     /// Creates the checkers for a cluster with this number of initial members. They check all rules except `ignored_rules`.
     pub fn new(initial_member_count: u64, ignored_rules: BTreeSet<Rule>) -> Checkers {
-        Checkers { ignored_rules, committed: Committed::new(initial_member_count), ..Checkers::default() }
+        Checkers { ignored_rules, committed_log: Committed::new(initial_member_count), ..Checkers::default() }
     }
 
     /// Creates the checkers for a scenario and an application. They check all rules except `ignored_rules`.
@@ -38,29 +38,29 @@ impl Checkers {
             // Checking thousands of replicas after each step would take hours.
             ignored_rules.insert(Rule::Records);
         }
-        let mut checkers = Checkers::new(shape.initial_members(), ignored_rules);
+        let mut checkers = Checkers::new(shape.initial_member_count(), ignored_rules);
         checkers.vote_promise_duration = vote_promise_duration(shape);
         checkers.uneven_clocks = UnevenClocks::of(scenario);
         checkers.has_read_leases = shape.lease_reads;
-        checkers.recovery_period = Recovery::of(shape);
-        checkers.records.retry_window = shape.retries_within();
+        checkers.recovery_period = RecoveryPeriod::of(shape);
+        checkers.records.retry_window = shape.producer_retry_window();
         if !shape.has_many_partitions() {
             // The log of a new cluster begins after the position `BIRTH`.
             checkers.model = Some(model::Model::new(shape.program, BIRTH.index));
         }
-        checkers.service = Service::of(scenario);
+        checkers.availability = Service::of(scenario);
         for exemption in Exemption::of_scenario(scenario) {
-            checkers.exempt(exemption);
+            checkers.record_exemption(exemption);
         }
         checkers.disruption = Disruption::new(shape);
         checkers.features = Features::of(scenario, app);
         // A cluster without an upgrade must start at the latest feature level. An early fault prevents the check of that.
-        if !shape.has_upgrade() && !checkers.features.checks_first_level() {
-            checkers.exempt(Exemption::EarlyFault);
+        if !shape.has_upgrade() && !checkers.features.checks_initial_level() {
+            checkers.record_exemption(Exemption::EarlyFault);
         }
         let limits = shape.limits();
         let has_executor_task = shape.offloads;
-        checkers.steps = Steps::new(limits.answer_bytes_per_turn, has_executor_task);
+        checkers.step_budgets = Steps::new(limits.answer_bytes_per_turn, has_executor_task);
         checkers.state_machines = StateMachines::new(Duration::from_millis(shape.election_max));
         checkers.compaction = Compaction::new(limits.retained_bytes);
         checkers.cluster_time = ClusterTime::new(Duration::from_millis(shape.election_min));

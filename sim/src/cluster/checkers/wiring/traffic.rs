@@ -20,11 +20,11 @@ impl Checkers {
     /// Sets the simulated time, in nanoseconds since the run began.
     pub fn set_time(&mut self, now_ns: u64) {
         self.records.set_time(Duration::from_nanos(now_ns));
-        self.set_time_without_ages(now_ns);
+        self.set_time_except_for_retention(now_ns);
     }
 
     /// Sets the simulated time for all rules except the one about retention by age, which only the pure world can check.
-    pub fn set_time_without_ages(&mut self, now_ns: u64) {
+    pub fn set_time_except_for_retention(&mut self, now_ns: u64) {
         self.now = Duration::from_nanos(now_ns);
         if let Some(coordination) = &mut self.coordination {
             coordination.set_time(now_ns);
@@ -36,7 +36,7 @@ impl Checkers {
     pub fn on_monotonic_clock_fault(&mut self) {
         let leaves_records_unchecked = self.records.stop_checking_ages();
         if leaves_records_unchecked {
-            self.exempt(Exemption::RecordAges);
+            self.record_exemption(Exemption::RecordAges);
         }
     }
 
@@ -47,7 +47,7 @@ impl Checkers {
 
     /// Checks an input before `node` handles it.
     pub fn on_input(&mut self, node: u64, input: &Input) {
-        if self.one_cluster.is_foreign(node) {
+        if self.split_brain.is_foreign(node) {
             return;
         }
         if let Input::Message { from, message } = input {
@@ -56,15 +56,15 @@ impl Checkers {
         if let Input::Request { id, request, .. } = input {
             self.request_replies.on_request(node, *id, request, self.now);
         }
-        self.read_indexes.on_input(node, input, self.commit_index);
+        self.read_indexes.on_input(node, input, self.highest_commit_index);
         // Earlier releases have no access control, and serve removed nodes.
-        if self.features.supports(node, ACCESS_CONTROL) {
+        if self.features.supports_level(node, ACCESS_CONTROL) {
             self.access.on_input(node, input);
             let has_named_principal =
                 input.announced_sender().is_some_and(|sender| sender.principal.name().is_some());
             self.count_check_if(Rule::Access, has_named_principal);
         }
-        self.steps.on_input(node, input);
+        self.step_budgets.on_input(node, input);
         self.compaction.on_input(node, input, self.now);
         self.records.on_input(input);
         if self.features.supports_latest_level(node) {
@@ -86,8 +86,8 @@ impl Checkers {
     fn on_written(&mut self, node: u64, write_id: WriteId) {
         self.gossip.on_written(node);
         self.stored_state.on_written(node);
-        self.one_cluster.on_written(node);
-        self.awaiting_first_write.remove(&node);
+        self.split_brain.on_written(node);
+        self.nodes_awaiting_first_write.remove(&node);
         if let Some(batch) = self.durable_promises.on_written(node, write_id) {
             self.on_batch_durable(node, &batch);
         }
@@ -100,17 +100,18 @@ impl Checkers {
         }
         let verdict = self.log_matching.on_written(node, batch);
         self.record_check(Rule::LogMatching, verdict);
-        self.replayed_log.on_written(&batch.entries);
+        self.replayed_log.on_entries_written(&batch.entries);
         // `snapshot` replaces the whole log, and `compact` only the prefix that it covers.
         for snapshot in batch.snapshot.iter().chain(&batch.compact) {
             self.replayed_log.on_snapshot_saved(snapshot);
         }
         if let Some(snapshot) = &batch.snapshot {
-            let verdict = self.committed.check_rewrite(node, snapshot.at.index.next(), &self.log_matching);
+            let verdict =
+                self.committed_log.check_rewrite(node, snapshot.at.index.next(), &self.log_matching);
             self.record_verdict(verdict);
         }
         if let Some(first_entry) = batch.entries.first() {
-            let verdict = self.committed.check_rewrite(node, first_entry.at.index, &self.log_matching);
+            let verdict = self.committed_log.check_rewrite(node, first_entry.at.index, &self.log_matching);
             self.record_verdict(verdict);
         }
     }
@@ -121,7 +122,7 @@ impl Checkers {
         if let Message::Raft(raft_message) = message {
             // Each Raft message could raise a false alarm, which `on_event` would report.
             self.count_check(Rule::Alarm);
-            self.health.record_contact(node, self.now);
+            self.health.record_raft_contact(node, self.now);
             self.read_leases.on_receive(node, raft_message, self.now);
             self.disruption.on_receive(node, from, raft_message);
             self.vote_promises.on_receive(node, raft_message, self.now);
@@ -130,26 +131,26 @@ impl Checkers {
         // A node that probes its readiness gets a stale commit index if a deposed leader answers.
         let answers_readiness_probe =
             matches!(message, Message::ReadIndexAt { index: Some(_), .. }) && message.is_probe();
-        if answers_readiness_probe && from != self.latest_leader.node {
-            self.readiness.record_deposed_leader(node, self.now);
+        if answers_readiness_probe && from != self.latest_leadership.node {
+            self.readiness.record_stale_commit_index(node, self.now);
         }
     }
 
     /// Checks an output of `node`.
     pub fn on_output(&mut self, node: u64, output: &Output) {
         if let Output::Write(batch) = output {
-            self.one_cluster.on_write(node, batch);
+            self.split_brain.on_write(node, batch);
         }
         if let Output::Reply { reply, .. } = output {
             self.count_check_if(Rule::OneCluster, matches!(reply, Reply::Done { .. }));
             self.count_check_if(Rule::ReadIndexes, matches!(reply, Reply::Answer { .. }));
-            let verdict = self.one_cluster.on_reply(node, reply, self.now);
+            let verdict = self.split_brain.on_reply(node, reply, self.now);
             self.record_verdict(verdict);
         }
-        if self.one_cluster.is_foreign(node) {
+        if self.split_brain.is_foreign(node) {
             return;
         }
-        let verdict = self.read_indexes.on_output(node, output, self.commit_index);
+        let verdict = self.read_indexes.on_output(node, output, self.highest_commit_index);
         self.record_verdict(verdict);
         self.check_output_conduct(node, output);
         match output {
@@ -171,7 +172,9 @@ impl Checkers {
                 self.record_verdict(verdict);
             }
             Output::Event(event) => self.on_event(node, event),
-            Output::SaveSnapshot(snapshot) => self.durable_promises.on_snapshot_save(node, snapshot.at),
+            Output::SaveSnapshot(snapshot) => {
+                self.durable_promises.on_snapshot_save_started(node, snapshot.at)
+            }
             Output::BuildSnapshot
             | Output::Read { .. }
             | Output::Send { .. }
@@ -183,7 +186,7 @@ impl Checkers {
 
     /// Checks a batch that `node` hands to its disk.
     fn on_write(&mut self, node: u64, batch: &WriteBatch) {
-        let is_leader_append = self.latest_leader.node == node && !batch.entries.is_empty();
+        let is_leader_append = self.latest_leadership.node == node && !batch.entries.is_empty();
         self.count_check_if(Rule::LeaderAppendOnly, is_leader_append);
         let verdict = self.append_only.on_write(node, batch, &self.log_matching);
         self.record_verdict(verdict);
@@ -203,9 +206,9 @@ impl Checkers {
     #[expect(clippy::wildcard_enum_match_arm, reason = "no rule is about the others")]
     fn on_event(&mut self, node: u64, event: &Event) {
         match event {
-            Event::Gossip(_) => self.gossip.mark_unchecked(node),
+            Event::Gossip(_) => self.gossip.mark_views_changed(node),
             Event::Metadata { at, deltas } => {
-                self.metadata.on_change(node, *at);
+                self.metadata_rules.on_change(node, *at);
                 self.records.on_metadata_change(node, deltas);
             }
             Event::Standing(soft_state) => self.on_soft_state(node, *soft_state),
@@ -223,8 +226,8 @@ impl Checkers {
                     format!("node {node} of the latest generation stops: {details}"),
                 );
             }
-            Event::Halted { reason: Halt::Outdated(_) } => self.on_outdated(node),
-            Event::Halted { .. } if self.latest_leader.node == node => self.on_leader_halt(node),
+            Event::Halted { reason: Halt::Outdated(_) } => self.on_unsupported_feature_level(node),
+            Event::Halted { .. } if self.latest_leadership.node == node => self.on_leader_halt(node),
             // The node has bootstrapped the cluster, or has joined it.
             Event::Formed { .. } | Event::TakenIn => {
                 self.count_check(Rule::Formation);
@@ -237,10 +240,10 @@ impl Checkers {
             }
             // State machines may diverge only if a fault has injected the divergence.
             Event::Diverged(difference) => {
-                if self.divergence == InjectedDivergence::None {
+                if self.injected_divergence == InjectedDivergence::None {
                     self.pending_divergence = Some(format!("node {node} reports: {difference}"));
                 } else {
-                    self.divergence = InjectedDivergence::Reported;
+                    self.injected_divergence = InjectedDivergence::Reported;
                 }
             }
             // The workload causes this panic on purpose.
@@ -269,7 +272,7 @@ impl Checkers {
             self.record_check(Rule::ElectionSafety, verdict);
             self.check_election(node);
             let verdict =
-                leader_completeness::check(node, soft_state.term, &self.log_matching, &self.committed);
+                leader_completeness::check(node, soft_state.term, &self.log_matching, &self.committed_log);
             self.record_check(Rule::LeaderCompleteness, verdict);
         }
     }

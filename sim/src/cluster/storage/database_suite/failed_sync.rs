@@ -7,8 +7,8 @@ use rivven_cluster::rng::{Seed, Stream};
 
 use super::medium::Medium;
 use super::rig::{
-    Contents, DatabaseRig, NO_FAULT, SYNC, apply_transaction, committed_contents, create_database,
-    last_commit, reference_history, try_commit,
+    Contents, DatabaseRig, NO_FAULT_MESSAGE, SYNC, apply_transaction, committed_contents, create_database,
+    last_committed_transaction, reference_history, try_commit,
 };
 use crate::cluster::storage::block_device::{CrashMode, DiskFaults};
 use crate::kit::runtime::choice::pick;
@@ -20,7 +20,7 @@ const PROCESS_COUNT: u64 = 6;
 /// Maximum number of commits of a process.
 const COMMITS_MAX: u64 = 3;
 /// The ways in which a process crashes: a kill, or a power loss. Kills are drawn most often, because they keep the page cache.
-const CRASH_KINDS: [CrashMode; 5] =
+const CRASH_MODES: [CrashMode; 5] =
     [CrashMode::Killed, CrashMode::Killed, CrashMode::Killed, CrashMode::Lost, CrashMode::Reordered];
 const EVICTION_ADVICE: &str =
     "before you open the engine, call `Stored::prepare_directory`, or `evict_cache` on a `Device`";
@@ -54,7 +54,7 @@ pub fn survives_failed_syncs<R: DatabaseRig>(seed: u64) {
             if completes_pending_writes {
                 run.medium.settle();
             }
-            let crash_mode = *pick(&mut rng, &CRASH_KINDS);
+            let crash_mode = *pick(&mut rng, &CRASH_MODES);
             run.medium.cut(crash_mode, &mut rng);
             // The database is dropped after the crash, so that its destructor cannot write.
             drop(database);
@@ -62,7 +62,7 @@ pub fn survives_failed_syncs<R: DatabaseRig>(seed: u64) {
         // A final power loss drops everything that is only in the page cache.
         run.medium.cut(CrashMode::Lost, &mut rng);
         let fails_sync = false;
-        let database = run.open(fails_sync).expect(NO_FAULT);
+        let database = run.open(fails_sync).expect(NO_FAULT_MESSAGE);
         run.check_recovery(&database);
     }
 }
@@ -119,7 +119,7 @@ impl<R: DatabaseRig> DatabaseRun<'_, R> {
     /// Asserts that a database that was just opened has all synced commits. Returns its last commit.
     fn check_recovery(&self, database: &R::Database) -> u64 {
         let recovered_contents = committed_contents(database);
-        let recovered_commit = last_commit(&recovered_contents);
+        let recovered_commit = last_committed_transaction(&recovered_contents);
         assert!(
             recovered_commit >= self.last_synced_commit
                 && self.history.get(to_usize(recovered_commit)) == Some(&recovered_contents),

@@ -21,9 +21,9 @@ pub use self::failed_sync::survives_failed_syncs;
 pub use self::medium::{Directory, Medium};
 pub use self::rig::DatabaseRig;
 use self::rig::{
-    Contents, INITIAL_VERSION, NO_FAULT, NO_JOURNAL_CHANGES, NO_SYNC, Rows, SYNC, VersionedView,
-    apply_transaction, commit, committed_contents, contents_at_initial_version, create_database, last_commit,
-    read_contents, reference_history, rows_after, sync, view_of,
+    Contents, INITIAL_VERSION, NO_FAULT_MESSAGE, NO_JOURNAL_CHANGES, NO_SYNC, Rows, SYNC, VersionedView,
+    apply_transaction, commit, commit_and_sync, committed_contents, contents_at_initial_version,
+    create_database, last_committed_transaction, read_contents, reference_history, rows_after, view_of,
 };
 use super::block_device::CrashMode;
 
@@ -36,7 +36,7 @@ const ROWS_PER_RESTART: usize = 2;
 /// Length of each read while the file of a view is copied, in bytes.
 const READ_BYTES: usize = 64 * 1024;
 /// All crash modes: a killed process, and the three kinds of power loss.
-const CRASH_KINDS: [CrashMode; 4] =
+const CRASH_MODES: [CrashMode; 4] =
     [CrashMode::Killed, CrashMode::Lost, CrashMode::Torn, CrashMode::Reordered];
 
 /// Checks that a view shows exactly the commits before it, and that commands are deterministic.
@@ -79,8 +79,10 @@ pub fn commits_are_atomic<R: DatabaseRig>(seed: u64) {
         Some(plan) if plan.test == test_id => commit_until_killed::<R>(&plan, seed),
         // This process is the child of another test.
         Some(_) => {}
-        None if R::Medium::default().real_path().is_some() => kill_inside_commits::<R>(&test_id, seed),
-        None => crash_inside_commits::<R>(seed),
+        None if R::Medium::default().real_path().is_some() => {
+            kill_children_inside_commits::<R>(&test_id, seed)
+        }
+        None => crash_disk_inside_commits::<R>(seed),
     }
 }
 
@@ -103,7 +105,7 @@ fn commit_until_killed<R: DatabaseRig>(plan: &KillPlan, seed: u64) {
 }
 
 /// Kills child processes inside their commits, and checks the database that each has left.
-fn kill_inside_commits<R: DatabaseRig>(test_id: &str, seed: u64) {
+fn kill_children_inside_commits<R: DatabaseRig>(test_id: &str, seed: u64) {
     let mut history = Vec::new();
     let mut rng = Seed::new(seed).stream("kills", 0);
     for _ in 0..KILL_COUNT {
@@ -116,7 +118,7 @@ fn kill_inside_commits<R: DatabaseRig>(test_id: &str, seed: u64) {
             &mut rng,
         );
         let recovered = reopen::<R>(&medium);
-        let recovered_commit = last_commit(&recovered);
+        let recovered_commit = last_committed_transaction(&recovered);
         // A child can get arbitrarily far before it is killed, so the history grows on demand.
         if to_usize(recovered_commit) >= history.len() {
             history = reference_history::<R>(seed, recovered_commit + TRANSACTION_COUNT);
@@ -127,11 +129,11 @@ fn kill_inside_commits<R: DatabaseRig>(test_id: &str, seed: u64) {
 }
 
 /// Crashes a simulated disk in each way during each commit, and checks the database that is left.
-fn crash_inside_commits<R: DatabaseRig>(seed: u64) {
+fn crash_disk_inside_commits<R: DatabaseRig>(seed: u64) {
     let history = reference_history::<R>(seed, TRANSACTION_COUNT);
     let mut rng = Seed::new(seed).stream("crashes", 0);
     for last_transaction in 1..=TRANSACTION_COUNT {
-        for crash_mode in CRASH_KINDS {
+        for crash_mode in CRASH_MODES {
             let medium = R::Medium::default();
             let mut database = create_database::<R>(&medium);
             let mut last_synced_commit = 0;
@@ -167,7 +169,7 @@ fn check_after_crash(
     last_synced_commit: u64,
     crash_mode: CrashMode,
 ) {
-    let recovered_commit = last_commit(recovered);
+    let recovered_commit = last_committed_transaction(recovered);
     assert!(
         recovered_commit >= last_synced_commit,
         "commit {last_synced_commit} was synced, but a crash ({crash_mode:?}) has left commit {recovered_commit}"
@@ -187,11 +189,11 @@ fn check_after_crash(
 pub fn copies_are_complete<R: DatabaseRig>(seed: u64) {
     let original_medium = R::Medium::default();
     let copy_medium = R::Medium::default();
-    let mut original = create_filled::<R>(&original_medium, seed);
+    let mut original = create_filled_database::<R>(&original_medium, seed);
     let other_seed = !seed;
-    let mut copy = create_filled::<R>(&copy_medium, other_seed);
+    let mut copy = create_filled_database::<R>(&copy_medium, other_seed);
     let view = view_of(&original);
-    replacements_are_atomic::<R>(&view, seed);
+    check_replacement_is_atomic::<R>(&view, seed);
     // Only the test of a file copy runs this transaction.
     let later_transaction = TRANSACTION_COUNT + 1;
     if copy.copy_method() == CopyMethod::File {
@@ -235,7 +237,7 @@ pub fn copies_are_complete<R: DatabaseRig>(seed: u64) {
 }
 
 /// Creates a database with [`TRANSACTION_COUNT`] durable transactions.
-fn create_filled<R: DatabaseRig>(medium: &R::Medium, seed: u64) -> R::Database {
+fn create_filled_database<R: DatabaseRig>(medium: &R::Medium, seed: u64) -> R::Database {
     let mut database = create_database::<R>(medium);
     for transaction in 1..=TRANSACTION_COUNT {
         apply_transaction::<R>(&mut database, seed, transaction);
@@ -252,9 +254,9 @@ fn copy_rows<R: DatabaseRig>(view: &VersionedView, mut copy: R::Database, medium
     copy.clear_as(INITIAL_VERSION)
         .and_then(|()| copy.initialize())
         .expect("a restore calls `initialize` after `clear_as(1)`");
-    copy.commit(NO_JOURNAL_CHANGES, NO_SYNC).expect(NO_FAULT);
-    copy.clear_as(version).expect(NO_FAULT);
-    copy.commit(NO_JOURNAL_CHANGES, NO_SYNC).expect(NO_FAULT);
+    copy.commit(NO_JOURNAL_CHANGES, NO_SYNC).expect(NO_FAULT_MESSAGE);
+    copy.clear_as(version).expect(NO_FAULT_MESSAGE);
+    copy.commit(NO_JOURNAL_CHANGES, NO_SYNC).expect(NO_FAULT_MESSAGE);
     assert_eq!(
         committed_contents(&copy),
         Contents::default(),
@@ -271,11 +273,11 @@ fn copy_rows<R: DatabaseRig>(view: &VersionedView, mut copy: R::Database, medium
             "`rows` must continue after the given key"
         );
         for (key, value) in &next_rows {
-            copy.insert_as(version, key, value).expect(NO_FAULT);
+            copy.insert_as(version, key, value).expect(NO_FAULT_MESSAGE);
         }
-        sync(&mut copy);
+        commit_and_sync(&mut copy);
         drop(copy);
-        copy = R::open(medium.attach()).expect(NO_FAULT);
+        copy = R::open(medium.attach()).expect(NO_FAULT_MESSAGE);
         copied_rows.extend(next_rows);
     }
     copy
@@ -284,9 +286,9 @@ fn copy_rows<R: DatabaseRig>(view: &VersionedView, mut copy: R::Database, medium
 /// Returns the database file as of a view.
 fn read_view_file(versioned: &VersionedView) -> Vec<u8> {
     let view = &versioned.view;
-    let mut file = vec![0; to_usize(view.file_length().expect(NO_FAULT))];
+    let mut file = vec![0; to_usize(view.file_length().expect(NO_FAULT_MESSAGE))];
     for (offset, buffer) in (0..).step_by(READ_BYTES).zip(file.chunks_mut(READ_BYTES)) {
-        view.read_file(offset, buffer).expect(NO_FAULT);
+        view.read_file(offset, buffer).expect(NO_FAULT_MESSAGE);
     }
     file
 }
@@ -295,32 +297,32 @@ fn read_view_file(versioned: &VersionedView) -> Vec<u8> {
 fn install_as_file(database: &mut impl Database, medium: &impl Medium, bytes: &[u8]) {
     const FILE_NAME: &str = "state.copy";
     let folder = medium.folder().expect("a copy of a file needs a `Device` or a `Directory`");
-    let mut file = folder.create(FILE_NAME).expect(NO_FAULT);
-    file.write(0, bytes).expect(NO_FAULT);
-    file.sync().expect(NO_FAULT);
-    folder.sync().expect(NO_FAULT);
+    let mut file = folder.create(FILE_NAME).expect(NO_FAULT_MESSAGE);
+    file.write(0, bytes).expect(NO_FAULT_MESSAGE);
+    file.sync().expect(NO_FAULT_MESSAGE);
+    folder.sync().expect(NO_FAULT_MESSAGE);
     medium.settle();
     let rename_durably = |new_name: &str| {
         folder.rename(FILE_NAME, new_name)?;
         folder.sync()
     };
-    database.install_file(&ReceivedFile::new(FILE_NAME, &rename_durably)).expect(NO_FAULT);
+    database.install_file(&ReceivedFile::new(FILE_NAME, &rename_durably)).expect(NO_FAULT_MESSAGE);
 }
 
 /// Checks that a crash in `clear_as` or `install_file` leaves either the old or the new contents. Tries each crash mode twice.
-fn replacements_are_atomic<R: DatabaseRig>(view: &VersionedView, seed: u64) {
+fn check_replacement_is_atomic<R: DatabaseRig>(view: &VersionedView, seed: u64) {
     let mut rng = Seed::new(seed).stream("replacements", 0);
-    for crash_mode in CRASH_KINDS.repeat(2) {
+    for crash_mode in CRASH_MODES.repeat(2) {
         let medium = R::Medium::default();
         let other_seed = !seed;
-        let mut database = create_filled::<R>(&medium, other_seed);
+        let mut database = create_filled_database::<R>(&medium, other_seed);
         let old_contents = committed_contents(&database);
         medium.settle();
         if database.copy_method() == CopyMethod::File {
             install_as_file(&mut database, &medium, &read_view_file(view));
         } else {
-            database.clear_as(view.version).expect(NO_FAULT);
-            sync(&mut database);
+            database.clear_as(view.version).expect(NO_FAULT_MESSAGE);
+            commit_and_sync(&mut database);
         }
         let new_contents = committed_contents(&database);
         medium.cut(crash_mode, &mut rng);

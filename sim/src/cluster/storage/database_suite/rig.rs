@@ -14,8 +14,8 @@ use rivven_cluster::state_machine::{Context, Database, DatabaseResult, JournalCh
 use super::medium::Medium;
 
 /// Message for `expect` on an operation that only a disk fault could fail.
-pub(super) const NO_FAULT: &str = "the disk has no fault";
-/// Values for the `sync` argument of a commit.
+pub(super) const NO_FAULT_MESSAGE: &str = "the disk has no fault";
+/// Values for the `commit_and_sync` argument of a commit.
 pub(super) const SYNC: bool = true;
 pub(super) const NO_SYNC: bool = false;
 /// Argument of a commit that leaves the journal as it is.
@@ -25,7 +25,7 @@ pub(super) const NO_JOURNAL_CHANGES: &[JournalChange] = &[];
 pub(super) const INITIAL_VERSION: u16 = 1;
 
 /// Maximum number of commands in a transaction.
-const COMMANDS_MAX: u64 = 4;
+const COMMANDS_PER_TRANSACTION_MAX: u64 = 4;
 /// Log indexes of each transaction. Its commands use the first ones, and its timer and its session expiry the last.
 const INDEXES_PER_TRANSACTION: u64 = 10;
 /// Number of records that the journal keeps.
@@ -78,7 +78,7 @@ fn latest_version(database: &impl Database) -> u16 {
 }
 
 pub(super) fn view_of(database: &impl Database) -> VersionedView {
-    VersionedView { view: database.view().expect(NO_FAULT), version: latest_version(database) }
+    VersionedView { view: database.view().expect(NO_FAULT_MESSAGE), version: latest_version(database) }
 }
 
 /// Reads up to `row_count_max` rows with keys above `after_key`, or from the first row if that is `None`.
@@ -89,7 +89,7 @@ pub(super) fn rows_after(versioned: &VersionedView, after_key: Option<&[u8]>, ro
         rows.push((key.to_vec(), value.to_vec()));
         rows.len() < row_count_max
     };
-    versioned.view.rows_as(versioned.version, after_key, &mut visit_row).expect(NO_FAULT);
+    versioned.view.rows_as(versioned.version, after_key, &mut visit_row).expect(NO_FAULT_MESSAGE);
     rows
 }
 
@@ -99,7 +99,7 @@ pub(super) fn read_contents(versioned: &VersionedView) -> Contents {
     let mut journal = Vec::new();
     // `View::journal` returns the first record whose number is at least its argument.
     let mut number_min = 0;
-    while let Some((number, record)) = versioned.view.journal(number_min).expect(NO_FAULT) {
+    while let Some((number, record)) = versioned.view.journal(number_min).expect(NO_FAULT_MESSAGE) {
         assert_eq!(record, number.to_le_bytes(), "a record must be returned unchanged, with its number");
         assert!(number >= number_min, "`journal({number_min})` must not return record {number}");
         journal.push(number);
@@ -110,7 +110,7 @@ pub(super) fn read_contents(versioned: &VersionedView) -> Contents {
 
 /// Reads a database that was not upgraded to its latest version yet.
 pub(super) fn contents_at_initial_version(database: &impl Database) -> Contents {
-    read_contents(&VersionedView { view: database.view().expect(NO_FAULT), version: INITIAL_VERSION })
+    read_contents(&VersionedView { view: database.view().expect(NO_FAULT_MESSAGE), version: INITIAL_VERSION })
 }
 
 pub(super) fn committed_contents(database: &impl Database) -> Contents {
@@ -128,22 +128,22 @@ fn context_at(database: &impl Database, index: u64) -> Context {
 /// Creates a database as a node does, and upgrades it to its latest version.
 pub(super) fn create_database<R: DatabaseRig>(medium: &R::Medium) -> R::Database {
     let medium_handle = medium.attach();
-    let mut database = R::open(medium_handle).expect(NO_FAULT);
+    let mut database = R::open(medium_handle).expect(NO_FAULT_MESSAGE);
     let new_contents = contents_at_initial_version(&database);
     assert_eq!(new_contents, Contents::default(), "a new database must have no rows and no records");
-    database.initialize().expect(NO_FAULT);
+    database.initialize().expect(NO_FAULT_MESSAGE);
     if latest_version(&database) > INITIAL_VERSION {
         // `raised` is the callback for a version upgrade, here at the first log index.
-        database.raised(&context_at(&database, 1)).expect(NO_FAULT);
+        database.raised(&context_at(&database, 1)).expect(NO_FAULT_MESSAGE);
     }
-    sync(&mut database);
+    commit_and_sync(&mut database);
     database
 }
 
 /// Commits the open transaction without a journal record, and makes all commits durable.
-pub(super) fn sync(database: &mut impl Database) {
-    database.commit(NO_JOURNAL_CHANGES, SYNC).expect(NO_FAULT);
-    database.sync_commits().expect(NO_FAULT);
+pub(super) fn commit_and_sync(database: &mut impl Database) {
+    database.commit(NO_JOURNAL_CHANGES, SYNC).expect(NO_FAULT_MESSAGE);
+    database.sync_commits().expect(NO_FAULT_MESSAGE);
 }
 
 /// Applies the transaction with this number without committing it: its commands, a timer that is due, and the end of an earlier session.
@@ -157,22 +157,22 @@ pub(super) fn apply_transaction<R: DatabaseRig>(
     let mut rng = Seed::new(seed).stream("commands", transaction);
     let first_index = transaction * INDEXES_PER_TRANSACTION;
     let last_index = first_index + INDEXES_PER_TRANSACTION - 1;
-    let command_count = transaction % (COMMANDS_MAX + 1);
+    let command_count = transaction % (COMMANDS_PER_TRANSACTION_MAX + 1);
     let mut answers = Vec::new();
     for index in first_index..first_index + command_count {
         let mut context = context_at(database, index);
         // Each transaction has its own session, whose ID is the number of the transaction.
         context.session = Some(LogIndex::new(transaction));
-        answers.push(database.apply(&context, &R::command(&mut rng)).expect(NO_FAULT));
+        answers.push(database.apply(&context, &R::command(&mut rng)).expect(NO_FAULT_MESSAGE));
     }
     let context = context_at(database, last_index);
-    if database.next_deadline().expect(NO_FAULT).is_some_and(|deadline| deadline <= context.time) {
-        database.deadline_reached(&context).expect(NO_FAULT);
+    if database.next_deadline().expect(NO_FAULT_MESSAGE).is_some_and(|deadline| deadline <= context.time) {
+        database.deadline_reached(&context).expect(NO_FAULT_MESSAGE);
     }
     // Every fourth transaction ends the session of the transaction two before it.
     if transaction.is_multiple_of(4) {
         let earlier_session = LogIndex::new(transaction - 2);
-        database.session_ended(&context, earlier_session).expect(NO_FAULT);
+        database.session_ended(&context, earlier_session).expect(NO_FAULT_MESSAGE);
     }
     answers
 }
@@ -193,7 +193,7 @@ pub(super) fn try_commit(
 }
 
 pub(super) fn commit(database: &mut impl Database, transaction: u64, should_sync: bool) {
-    try_commit(database, transaction, should_sync).expect(NO_FAULT);
+    try_commit(database, transaction, should_sync).expect(NO_FAULT_MESSAGE);
 }
 
 /// Returns the contents of a database without faults after each transaction. Index 0 is the new database.
@@ -215,6 +215,6 @@ pub(super) fn reference_history<R: DatabaseRig>(seed: u64, transaction_count: u6
 }
 
 /// Returns the number of the last transaction in the journal, or 0 if there is none.
-pub(super) fn last_commit(contents: &Contents) -> u64 {
+pub(super) fn last_committed_transaction(contents: &Contents) -> u64 {
     contents.journal.last().map_or(0, |record_number| record_number / RECORD_STRIDE)
 }

@@ -56,9 +56,9 @@ pub struct StoreModel {
     /// Durable state according to the contract.
     pub durable: Durable,
     /// Logs of the partitions, with their records, according to the contract.
-    pub records: Logs<Bytes>,
+    pub partition_logs: Logs<Bytes>,
     /// The snapshot of the last [`Step::Save`], until a batch refers to it.
-    saved_snapshot: Option<Snapshot>,
+    pending_snapshot: Option<Snapshot>,
     step_count: u64,
 }
 
@@ -72,10 +72,10 @@ const STEPS_PER_EPOCH: u64 = 20;
 const READ_BYTES_MAX: usize = 1500;
 
 // Exclusive upper bounds of the random lengths, in bytes.
-const INITIAL_SNAPSHOT_BYTES_MAX: u64 = 900;
-const SNAPSHOT_BYTES_MAX: u64 = 5000;
-const COMMAND_BYTES_MAX: u64 = 600;
-const RECORD_BYTES_MAX: u64 = 900;
+const INITIAL_SNAPSHOT_BYTES_BOUND: u64 = 900;
+const SNAPSHOT_BYTES_BOUND: u64 = 5000;
+const COMMAND_BYTES_BOUND: u64 = 600;
+const RECORD_BYTES_BOUND: u64 = 900;
 
 /// Number of steps after which [`reads_back`] reopens the store.
 const STEPS_PER_REOPEN: u64 = 7;
@@ -102,8 +102,8 @@ impl StoreModel {
         StoreModel {
             rng,
             durable: Durable::default(),
-            records: Logs::default(),
-            saved_snapshot: None,
+            partition_logs: Logs::default(),
+            pending_snapshot: None,
             step_count: 0,
         }
     }
@@ -120,7 +120,7 @@ impl StoreModel {
         }
         if self.durable.snapshot.is_none() {
             let voters = VoterSet::new([node_id(1), node_id(2)].into()).expect("two voters are a valid set");
-            let state = self.random_bytes(INITIAL_SNAPSHOT_BYTES_MAX);
+            let state = self.random_bytes(INITIAL_SNAPSHOT_BYTES_BOUND);
             batch.snapshot = Some(Snapshot {
                 at: BIRTH,
                 membership: Membership::of_voters(voters.voters().iter().copied()),
@@ -130,7 +130,7 @@ impl StoreModel {
             batch.hard_state = Some(HardState { term: BIRTH.term, vote: None, commit: BIRTH.index });
             return Step::Write(batch);
         }
-        if let Some(snapshot) = self.saved_snapshot.take() {
+        if let Some(snapshot) = self.pending_snapshot.take() {
             // The node's own snapshot compacts its log. A snapshot from a leader replaces the log.
             let is_own_snapshot = snapshot.at.index <= self.last_position().index;
             if is_own_snapshot {
@@ -155,7 +155,7 @@ impl StoreModel {
 
     /// Draws a few changes to the logs of partitions.
     fn random_log_changes(&mut self) -> Vec<Change> {
-        let mut changed_logs = self.records.clone();
+        let mut changed_logs = self.partition_logs.clone();
         let mut changes = Vec::new();
         for _ in 0..self.rng.between(1, 6) {
             let partition_number = u32::try_from(self.rng.below(PARTITION_COUNT)).expect("a small number");
@@ -182,7 +182,7 @@ impl StoreModel {
     }
 
     fn random_record_batch(&mut self, first_offset: Offset) -> Batch {
-        let value = self.random_bytes(RECORD_BYTES_MAX);
+        let value = self.random_bytes(RECORD_BYTES_BOUND);
         let record_count = u32::try_from(self.rng.between(1, 4)).expect("a small number");
         let plain_records = vec![Record { key: None, value }; to_usize(record_count)];
         let producer = ProducerId::new(self.rng.below(PRODUCER_COUNT));
@@ -211,12 +211,12 @@ impl StoreModel {
     ///
     /// Returns the store's error if a read fails.
     pub fn try_check_records(&mut self, store: &mut impl Storage) -> Result<(), StorageError> {
-        for (partition, log) in self.records.iter() {
+        for (partition, log) in self.partition_logs.iter() {
             let from = Offset::new(self.rng.between(log.start().value(), log.end().value() + 1));
             let until = Offset::new(self.rng.between(from.value(), log.end().value() + 1));
             let read = Read { partition, from, until, bytes: READ_BYTES_MAX };
             let batches = store.read(&read)?;
-            let expected = self.records.read(&read);
+            let expected = self.partition_logs.read(&read);
             // A store may return fewer batches than the model, but at least one.
             assert!(expected.starts_with(&batches), "{read:?} of {log:?} gives {batches:?}");
             assert_eq!(batches.is_empty(), expected.is_empty(), "{read:?} of {log:?}");
@@ -225,14 +225,14 @@ impl StoreModel {
     }
 
     /// Takes the snapshot of the last [`Step::Save`], so that the next batch does not refer to it yet.
-    pub fn take_saved_snapshot(&mut self) -> Option<Snapshot> {
-        self.saved_snapshot.take()
+    pub fn take_snapshot_to_save(&mut self) -> Option<Snapshot> {
+        self.pending_snapshot.take()
     }
 
     /// Registers a saved snapshot. The next batch refers to it, unless the log has moved past it.
     pub fn register_saved_snapshot(&mut self, snapshot: Snapshot) {
         if snapshot.at.index > self.snapshot_position().index {
-            self.saved_snapshot = Some(snapshot);
+            self.pending_snapshot = Some(snapshot);
         }
     }
 
@@ -268,7 +268,7 @@ impl StoreModel {
         let term = self.durable.hard_state.term;
         let entry_count = self.rng.between(1, 6);
         for index in first_index..first_index + entry_count {
-            let command = self.random_bytes(COMMAND_BYTES_MAX);
+            let command = self.random_bytes(COMMAND_BYTES_BOUND);
             batch.entries.push(Entry::of_command(Position { index: LogIndex::new(index), term }, command));
         }
     }
@@ -285,9 +285,9 @@ impl StoreModel {
         let snapshot = Snapshot {
             at: Position { index, term },
             membership,
-            state: self.random_bytes(SNAPSHOT_BYTES_MAX),
+            state: self.random_bytes(SNAPSHOT_BYTES_BOUND),
         };
-        self.saved_snapshot = Some(snapshot.clone());
+        self.pending_snapshot = Some(snapshot.clone());
         Step::Save(snapshot)
     }
 
@@ -296,7 +296,7 @@ impl StoreModel {
         if let Step::Write(batch) = step {
             self.durable.apply(batch);
             for change in &batch.logs {
-                self.records.apply(change);
+                self.partition_logs.apply(change);
             }
         }
     }
@@ -473,7 +473,7 @@ pub fn check_writes_survive_restarts<R: Rig>(seed: u64) {
         }
         assert!(recovered == model.durable, "process {process_number} finds another state");
         // No batch of this process refers to a snapshot that the previous process has saved.
-        model.take_saved_snapshot();
+        model.take_snapshot_to_save();
         model.check_records(&mut store);
         for _ in 0..rng.between(1, 12) {
             perform_next_step(&rig, &mut store, &mut model);

@@ -26,7 +26,7 @@ impl Rig for RedbRig {
     fn open(&self) -> Result<RedbStorage, StorageError> {
         // `attach` returns the handle of a new process.
         let device = self.device.attach();
-        device.create_store_if_empty("the suite", &owner())?;
+        device.make("the suite", &owner())?;
         RedbStorage::open_backend(device, "the suite", &owner())
     }
 

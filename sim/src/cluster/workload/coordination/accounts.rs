@@ -3,7 +3,7 @@
 //! The store keeps a history (MVCC) from its first transaction on. Before that, its results have the log index 0. A client may
 //! add a prefix to all its keys. The checkers need each key as it is *in the store*, with that prefix.
 //!
-//! In a [check against the model](Actor::claim), the closure says whether a state explains the result; `None` if it cannot tell.
+//! In a [check against the model](Actor::check_against_model), the closure says whether a state explains the result; `None` if it cannot tell.
 //! Some calls are spelled `Type::method(…)`, because `tests/smoke/callers.rs` looks for that spelling.
 
 use bytes::Bytes;
@@ -81,7 +81,7 @@ pub(super) async fn run_accountant(
         metadata.feature_level() >= SYSTEM_KEYS && !accountant.keyspace.has_client_prefix();
     let lifetime = random_session_lifetime(actor);
     let Ok(session) = actor.call(accountant.keyspace.client.open_session(lifetime)).await else { return };
-    while actor.is_active(Traffic::Log) {
+    while actor.may_send(Traffic::Log) {
         match actor.below(13) {
             0 | 1 => accountant.scan().await,
             2 | 3 => accountant.read_without_index().await,
@@ -235,8 +235,8 @@ impl Accountant<'_> {
             actor.observe(Observation::Executed { session: session.id(), at: transaction_result.at });
         }
         let transaction_index = transaction_result.at;
-        actor.require(transaction_index > commit_index_before, &transaction_result);
-        actor.observe(Observation::Transacted(self.keyspace.transacted_in_store(transaction_result)));
+        actor.check_result(transaction_index > commit_index_before, &transaction_result);
+        actor.observe(Observation::Transacted(self.keyspace.result_in_store(transaction_result)));
         Ok(page)
     }
 
@@ -274,13 +274,13 @@ impl Accountant<'_> {
         let range = self.keyspace.range_in_store(self.keyspace.accounts_range());
         let range_and_page = (range, self.keyspace.page_in_store(page.clone()));
         if !reads_past {
-            actor.claim(window, range_and_page.clone(), |(range, page), state| {
-                Some(is_first_page_of(page, &state.entries(range)?))
+            actor.check_against_model(window, range_and_page.clone(), |(range, page), state| {
+                Some(is_first_page_of(page, &state.key_values(range)?))
             });
         }
         // The page must match the state at `page.at`. That index is 0 until the store keeps a history.
-        actor.claim(When::At(page.at), range_and_page, |(range, page), state| {
-            Some(!state.has_history || is_first_page_of(page, &state.entries(range)?))
+        actor.check_against_model(When::At(page.at), range_and_page, |(range, page), state| {
+            Some(!state.has_watch_history || is_first_page_of(page, &state.key_values(range)?))
         });
         self.remember_accounts(page);
     }
@@ -301,20 +301,21 @@ impl Accountant<'_> {
         match actor.below(4) {
             0 => {
                 let Ok(value) = actor.call(keyspace.client.get(key)).await else { return };
-                actor
-                    .claim(window, value, move |value, state| state.has_value(&key_in_store, value.as_ref()));
+                actor.check_against_model(window, value, move |value, state| {
+                    state.has_value(&key_in_store, value.as_ref())
+                });
             }
             1 => {
                 let Ok(version) = actor.call(keyspace.client.version(key)).await else { return };
-                actor.claim(window, version, move |version, state| {
-                    Some(state.version(&key_in_store)? == *version)
+                actor.check_against_model(window, version, move |version, state| {
+                    Some(state.key_version(&key_in_store)? == *version)
                 });
             }
             2 => {
                 let request = Client::count(&keyspace.client, keyspace.accounts_range());
                 let Ok(count) = actor.call(request).await else { return };
-                actor.claim(window, count, move |count, state| {
-                    Some(to_u64(state.entries(&range_in_store)?.len()) == *count)
+                actor.check_against_model(window, count, move |count, state| {
+                    Some(to_u64(state.key_values(&range_in_store)?.len()) == *count)
                 });
             }
             _ => {
@@ -324,10 +325,10 @@ impl Accountant<'_> {
                 let entries: Vec<_> =
                     entries.into_iter().map(|(key, entry)| (keyspace.key_in_store(&key), entry)).collect();
                 let may_span_pages = may_need_several_pages(entries.len());
-                actor.claim(window, entries, move |entries, state| {
+                actor.check_against_model(window, entries, move |entries, state| {
                     // Without a history, the pages of one read may show different states.
-                    let may_mix_states = may_span_pages && !state.has_history;
-                    Some(state.entries(&range_in_store)? == *entries || may_mix_states)
+                    let may_mix_states = may_span_pages && !state.has_watch_history;
+                    Some(state.key_values(&range_in_store)? == *entries || may_mix_states)
                 });
             }
         }
@@ -337,13 +338,14 @@ impl Accountant<'_> {
     async fn read_stale(&self, key: Bytes) {
         let node_count = self.actor.shape().nodes;
         let node = 1 + self.actor.below(node_count);
-        let address = Names::default().advertised_by(node).name();
+        let address = Names::default().address_advertised_by(node).to_peer_name();
         let request = Request::QueryStale { query: key.clone() };
         if let Ok(Reply::Answer { applied, answer }) = self.keyspace.client.request(&address, request).await
             && let Ok(Answer::Value(value)) = Answer::decode(&answer)
         {
-            self.actor
-                .claim(When::At(applied), value, move |value, state| state.has_value(&key, value.as_ref()));
+            self.actor.check_against_model(When::At(applied), value, move |value, state| {
+                state.has_value(&key, value.as_ref())
+            });
         }
     }
 

@@ -21,14 +21,14 @@ const COMMAND_INTERVAL: Duration = Duration::from_millis(100);
 const COMPARISON_DELAY: Duration = Duration::from_secs(2);
 
 /// Makes the snapshots of the ledger undecodable during the fault `unreadable-state`, and repairs them afterwards.
-pub(in crate::cluster::workload) async fn garble_state(actor: Actor, fault_window: Window) {
+pub(in crate::cluster::workload) async fn make_snapshots_undecodable(actor: Actor, fault_window: Window) {
     let client = actor.open_client(Caller::Client);
     let ledger = client.typed::<LatestLedger>();
-    actor.wait_until(fault_window.begins).await;
+    actor.wait_until_ms(fault_window.begins).await;
     while actor.now_ms() < fault_window.ends {
         if ledger.apply(&Command::Encode(Encoding::Garbled)).await.is_ok() {
             actor.report_effect(&fault_window);
-            actor.wait_until(fault_window.ends).await;
+            actor.wait_until_ms(fault_window.ends).await;
         }
         sleep(COMMAND_INTERVAL).await;
     }
@@ -41,9 +41,9 @@ pub(in crate::cluster::workload) async fn garble_state(actor: Actor, fault_windo
 }
 
 /// Keeps sending the command for which one node returns wrong results during the fault `divergence`.
-pub(in crate::cluster::workload) async fn probe_results(actor: Actor, fault_window: Window) {
+pub(in crate::cluster::workload) async fn send_divergent_commands(actor: Actor, fault_window: Window) {
     let client = actor.open_client(Caller::Client);
-    actor.wait_until(fault_window.begins).await;
+    actor.wait_until_ms(fault_window.begins).await;
     while actor.now_ms() < fault_window.ends {
         actor.call_ignoring_result(client.propose(divergence_probe())).await;
         sleep(COMMAND_INTERVAL).await;
@@ -64,6 +64,6 @@ pub(in crate::cluster::workload) async fn probe_results(actor: Actor, fault_wind
 /// Sends the command at which the state machines fail during the fault `poison`.
 pub(in crate::cluster::workload) async fn send_poison(actor: Actor, fault_window: Window) {
     let client = actor.open_client(Caller::Client);
-    actor.wait_until(fault_window.begins).await;
+    actor.wait_until_ms(fault_window.begins).await;
     actor.call_ignoring_result(client.propose(poison_command())).await;
 }

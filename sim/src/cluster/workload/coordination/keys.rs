@@ -75,7 +75,7 @@ impl Keyspace {
     }
 
     /// Converts the keys in the result of a transaction, of which only scans have any.
-    pub(super) fn transacted_in_store(&self, mut transacted: Transacted) -> Transacted {
+    pub(super) fn result_in_store(&self, mut transacted: Transacted) -> Transacted {
         for outcome in &mut transacted.outcomes {
             if let Outcome::Scanned(page) = outcome {
                 *page = self.page_in_store(page.clone());

@@ -20,7 +20,7 @@ use rivven_cluster::primitives::to_usize;
 use rivven_cluster::quic::BoxFuture;
 use rivven_cluster::rng::Stream;
 
-pub(super) use self::defects::{garble_state, probe_results, send_poison};
+pub(super) use self::defects::{make_snapshots_undecodable, send_divergent_commands, send_poison};
 use self::recipes::Recipe;
 use super::actor::Actor;
 use super::generator::{self, Role};
@@ -49,17 +49,17 @@ impl ProgramKind {
 
 /// What all programs of a run have in common.
 #[derive(Clone, Copy)]
-pub(super) struct Plan {
+pub(super) struct CoordinationWorkload {
     /// The primitives that the participants use, such as locks or barriers. There are only two, so that they are contended.
     recipes: [Recipe; 2],
     /// Time of the first transaction, in milliseconds. The store keeps no history before it.
     first_transaction_at_ms: u64,
 }
 
-impl Plan {
-    pub(super) fn draw(rng: &mut Stream) -> Plan {
+impl CoordinationWorkload {
+    pub(super) fn draw(rng: &mut Stream) -> CoordinationWorkload {
         let recipes = [Recipe::draw(rng), Recipe::draw(rng)];
-        Plan { recipes, first_transaction_at_ms: if rng.chance(1, 3) { 3000 } else { 1000 } }
+        CoordinationWorkload { recipes, first_transaction_at_ms: if rng.chance(1, 3) { 3000 } else { 1000 } }
     }
 
     /// Returns a program by its number, from 0. It starts again after each error or crash.
@@ -70,14 +70,14 @@ impl Plan {
             let kind = ProgramKind::of(number);
             // Only the accountant also tests the store before its first transaction.
             let starts_at_ms = if kind == ProgramKind::Accountant { 0 } else { self.first_transaction_at_ms };
-            actor.wait_until(starts_at_ms).await;
+            actor.wait_until_ms(starts_at_ms).await;
             let has_ledger = is_built_in_app && actor.shape().has_ledger();
             for start_count in 0.. {
                 actor.wait_while_idle(Traffic::Log).await;
                 if actor.is_work_over() {
                     return;
                 }
-                let client = actor.start_program();
+                let client = actor.start_with_new_client();
                 // Identifies this start of this program within the run.
                 let instance_id = (actor.program_id << 32) | start_count;
                 match kind {

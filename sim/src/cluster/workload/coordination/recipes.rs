@@ -76,7 +76,7 @@ impl Participant<'_> {
         let actor = self.actor;
         let mut failed_barrier_count = 0_u64;
         let [main_recipe, other_recipe] = recipes;
-        while actor.is_active(Traffic::Log) && self.report_lease_if_valid() {
+        while actor.may_send(Traffic::Log) && self.report_lease_if_valid() {
             let should_quit = actor.one_in(30);
             if should_quit {
                 break;
@@ -99,7 +99,7 @@ impl Participant<'_> {
                 }
             };
             if let Ok(guard) = self.acquire_place(queue, grant_rule).await {
-                self.hold(guard, queue, grant_rule).await;
+                self.hold_place(guard, queue, grant_rule).await;
             }
             actor.sleep_random_millis(5, 250).await;
         }
@@ -149,14 +149,14 @@ impl Participant<'_> {
             grant_rule,
             token: fencing_token,
             // The place was granted at this log index at the latest.
-            proceeded_by_index: progress.last_index,
+            granted_by_index: progress.highest_log_index,
             began_ns: progress.now_ns,
             ended_ns: progress.now_ns,
         }
     }
 
     /// Holds a place for a random time, sometimes longer than a session lasts without a renewal, and then releases it.
-    async fn hold(&self, guard: LockGuard, queue: Queue, grant_rule: GrantRule) {
+    async fn hold_place(&self, guard: LockGuard, queue: Queue, grant_rule: GrantRule) {
         let actor = self.actor;
         let mut tenure = self.begin_tenure(&guard, queue.prefix(RECIPE_NAME), grant_rule);
         let hold_time =
@@ -177,7 +177,7 @@ impl Participant<'_> {
         if actor.injects_fault_one_in(8) {
             actor.crash(self.client);
         } else if actor.one_in(12) {
-            self.break_own_lock(&guard, queue).await;
+            self.delete_own_key(&guard, queue).await;
         } else if !actor.one_in(4) {
             actor.call_ignoring_result(guard.release()).await;
         }
@@ -239,12 +239,12 @@ impl Participant<'_> {
     }
 
     /// Deletes the key of the participant's place, as a careless operator might, and waits until the guard notices.
-    async fn break_own_lock(&self, guard: &LockGuard, queue: Queue) {
+    async fn delete_own_key(&self, guard: &LockGuard, queue: Queue) {
         let Some(key) = self.key_of_place(guard, queue).await else { return };
         let Ok(did_key_exist) = self.actor.call(self.client.delete(key)).await else { return };
         if did_key_exist {
             guard.lost().await;
-            self.actor.hit(Mark::LockBroken);
+            self.actor.record_coverage(Mark::LockBroken);
         }
     }
 
@@ -262,7 +262,7 @@ impl Participant<'_> {
             if waits_for_others { actor.call(guard.leave()).await } else { actor.call(guard.release()).await }
         };
         tokio::try_join!(biased; play_party(), play_party(), play_party())?;
-        actor.hit(Mark::BarrierPassed);
+        actor.record_coverage(Mark::BarrierPassed);
         Ok(())
     }
 }

@@ -42,7 +42,7 @@ pub(super) async fn run_watcher(actor: &Actor, client: &Client, watch_id: u64) {
         // Meanwhile, changes of other keys may push its position out of the history.
         actor.sleep_random_millis(500, 3000).await;
     }
-    while actor.is_active(Traffic::Log) {
+    while actor.may_send(Traffic::Log) {
         let position = watch.after();
         // `next` is cancel-safe, so a timeout loses no changes.
         let next_changes = timeout(actor.random_millis(50, 7000), actor.call(watch.next()));
@@ -52,24 +52,26 @@ pub(super) async fn run_watcher(actor: &Actor, client: &Client, watch_id: u64) {
             Some(Err(_)) | None => None,
         };
         match watch_result {
-            Some(Ok(changes)) => actor.observe(watched(&keyspace, watch_id, &range, position, changes)),
+            Some(Ok(changes)) => {
+                actor.observe(watch_observation(&keyspace, watch_id, &range, position, changes))
+            }
             // The store refuses a position that its history no longer has.
             Some(Err(ClientError::Refused(_))) => {
                 let store_range = keyspace.range_in_store(range);
-                let last_index = actor.progress().last_index;
+                let last_index = actor.progress().highest_log_index;
                 actor.observe(Observation::Compacted {
                     range: store_range,
                     after: position,
                     until: last_index,
                 });
-                actor.hit(Mark::WatchCompacted);
+                actor.record_coverage(Mark::WatchCompacted);
                 return;
             }
             Some(Err(_)) => actor.sleep_random_millis(50, 500).await,
             // The watch has advanced without a change in its range.
             None if watch.after() > position => {
                 let no_changes = Changes { until: watch.after(), changes: Vec::new() };
-                actor.observe(watched(&keyspace, watch_id, &range, position, no_changes));
+                actor.observe(watch_observation(&keyspace, watch_id, &range, position, no_changes));
             }
             None => {}
         }
@@ -83,13 +85,13 @@ pub(super) async fn run_watcher(actor: &Actor, client: &Client, watch_id: u64) {
                 actor.call(keyspace.client.watch(range.clone(), Some(watch.after()))).await
         {
             watch = resumed_watch;
-            actor.hit(Mark::WatchContinued);
+            actor.record_coverage(Mark::WatchContinued);
         }
     }
 }
 
 /// Describes for the checkers that a watch of `range` has returned these changes after `position`.
-fn watched(
+fn watch_observation(
     keyspace: &Keyspace,
     watch_id: u64,
     range: &Range,
@@ -134,7 +136,7 @@ async fn replay_history(actor: &Actor, keyspace: &Keyspace, watch_id: u64) {
             Err(ClientError::Refused(Refusal::Compacted(compacted))) => position = compacted.kept,
             // Changes since the start of the log cannot be checked, because the history begins with the first transaction.
             Ok(changes) if position > log_start => {
-                actor.observe(watched(keyspace, watch_id, &range, position, changes));
+                actor.observe(watch_observation(keyspace, watch_id, &range, position, changes));
                 return;
             }
             Ok(_) | Err(_) => return,

@@ -39,7 +39,7 @@ const FIRST_VERSION: u16 = 1;
 /// The state machine version that introduces the ledger, in an upgrade from the key-value store alone.
 const VERSION_AFTER_MAP_UPGRADE: u16 = 2;
 /// Free space below which the disk of a database counts as full, in bytes.
-pub(crate) const RESERVE_BYTES: u64 = 1024 * 1024;
+pub(crate) const FREE_BYTES_MIN: u64 = 1024 * 1024;
 /// Length of the prefix that marks an encoded command as one for the ledger, in bytes.
 const LEDGER_COMMAND_PREFIX_BYTES: usize = 2;
 
@@ -126,7 +126,7 @@ impl Application for DefaultApp {
         let has_limited_capacity = settings.capacity > 0;
         if has_limited_capacity {
             disk.set_capacity(settings.capacity);
-            stored_machine = stored_machine.folder(disk.files()).reserve_bytes(RESERVE_BYTES);
+            stored_machine = stored_machine.folder(disk.files()).reserve_bytes(FREE_BYTES_MIN);
         }
         let machine_with_map = WithMap::new(
             stored_machine.journal_bytes(settings.journal_bytes).transfer_rate(settings.transfer_rate),
@@ -162,8 +162,8 @@ impl Application for DefaultApp {
 
     fn check(&self, machine: &Self::Machine) -> Result<(), String> {
         match machine.get_ref() {
-            Binary::LedgerRelease1(machine_with_map) => machine_with_map.machine().state().audit(),
-            Binary::LedgerRelease2(machine_with_map) => machine_with_map.machine().state().audit(),
+            Binary::LedgerRelease1(machine_with_map) => machine_with_map.machine().state().check_invariants(),
+            Binary::LedgerRelease2(machine_with_map) => machine_with_map.machine().state().check_invariants(),
             // A ledger on disk audits itself.
             Binary::Map(_) | Binary::OnDisk(_) | Binary::Impostor(_) => Ok(()),
         }
@@ -211,7 +211,7 @@ impl Application for DefaultApp {
 
     /// Handles the answer to a call. The value that it shows becomes the expected value of a later compare-and-set.
     fn told(&self, last_seen_values: &mut Self::Memory, call: &Call, answer: &[u8]) {
-        let Some(command) = as_command(call) else { return };
+        let Some(command) = to_store_command(call) else { return };
         let Ok(answer) = Answer::decode(answer) else { return };
         let (key, current_value) = match (command, answer) {
             (Command::Put { key, value } | Command::CompareAndSet { key, value, .. }, Answer::Stored) => {
@@ -251,7 +251,7 @@ impl Application for DefaultApp {
     fn register(&self, call: &Call, answer: Option<&[u8]>) -> Option<RegisterCall> {
         let to_text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
         let answer = answer.and_then(|answer| Answer::decode(answer).ok());
-        let (key, action) = match as_command(call)? {
+        let (key, action) = match to_store_command(call)? {
             Command::Put { key, value } => (key, RegisterAction::Write { value: to_text(&value) }),
             Command::Get { key } => {
                 // `found` is `None` if the result is unknown, and `Some(None)` if the key is absent.
@@ -278,7 +278,7 @@ impl Application for DefaultApp {
 }
 
 /// Returns the command of the key-value store that a call stands for. A query reads the key that it names.
-fn as_command(call: &Call) -> Option<Command> {
+fn to_store_command(call: &Call) -> Option<Command> {
     match call {
         Call::Command(command) => codec::decode(command).ok(),
         Call::Query(query) if is_ledger_query(query) => None,

@@ -83,7 +83,7 @@ impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
             dirty_version: None,
         };
         // Creates the table, so that a view can open it.
-        ledger_on_disk.transaction()?.open_table(ROWS)?;
+        ledger_on_disk.ensure_transaction()?.open_table(ROWS)?;
         let no_journal_changes = &[];
         let sync = false;
         ledger_on_disk.commit(no_journal_changes, sync)?;
@@ -91,13 +91,13 @@ impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
     }
 
     /// Returns the open transaction, after beginning one if necessary.
-    fn transaction(&mut self) -> DatabaseResult<&WriteTransaction> {
-        let transaction = self.take_transaction()?;
+    fn ensure_transaction(&mut self) -> DatabaseResult<&WriteTransaction> {
+        let transaction = self.take_or_begin_transaction()?;
         Ok(self.open_transaction.insert(transaction))
     }
 
     /// Takes the open transaction, or begins one.
-    fn take_transaction(&mut self) -> DatabaseResult<WriteTransaction> {
+    fn take_or_begin_transaction(&mut self) -> DatabaseResult<WriteTransaction> {
         match self.open_transaction.take() {
             Some(transaction) => Ok(transaction),
             None => Ok(self.database.begin_write()?),
@@ -105,7 +105,7 @@ impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
     }
 
     /// Returns the in-memory ledger, after reading it from the rows if necessary.
-    fn ledger(&mut self) -> DatabaseResult<&mut Typed<Ledger<RELEASE>>> {
+    fn loaded_ledger(&mut self) -> DatabaseResult<&mut Typed<Ledger<RELEASE>>> {
         let ledger = match self.ledger.take() {
             Some(ledger) => ledger,
             None => read_ledger(&self.database.begin_read()?)?,
@@ -123,17 +123,17 @@ impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
         let mut first_byte = [0];
         self.disk.read(0, &mut first_byte)?;
         self.dirty_version = Some(context.version);
-        let ledger = self.ledger()?;
+        let ledger = self.loaded_ledger()?;
         let result = mutate(ledger);
-        ledger.state().audit()?;
+        ledger.state().check_invariants()?;
         Ok(result)
     }
 
     /// Replaces the ledger's rows with the state machine version, followed by a snapshot in that version.
     fn write_ledger_rows(&mut self, version: u16) -> DatabaseResult<()> {
-        let snapshot = self.ledger()?.state().save(version);
+        let snapshot = self.loaded_ledger()?.state().save(version);
         let content = [&version.to_le_bytes()[..], &snapshot].concat();
-        let mut rows = self.transaction()?.open_table(ROWS)?;
+        let mut rows = self.ensure_transaction()?.open_table(ROWS)?;
         // Retains none of the ledger's old rows. The large rows are outside of the range.
         rows.retain_in(..LARGE_ROW_KEY_PREFIX, |_, _| false)?;
         for (row_index, slice) in (0_u16..).zip(content.chunks(LEDGER_ROW_BYTES)) {
@@ -158,7 +158,7 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
             self.insert(&key, &[1; LARGE_ROW_BYTES])?;
         } else if command == DELETE_LARGE_ROWS {
             // Retains no row of the range.
-            self.transaction()?.open_table(ROWS)?.retain_in(LARGE_ROW_KEY_PREFIX.., |_, _| false)?;
+            self.ensure_transaction()?.open_table(ROWS)?.retain_in(LARGE_ROW_KEY_PREFIX.., |_, _| false)?;
         }
         // The outer error is that of the database, and the inner one that of the command.
         let command_result = self.change_ledger(context, |ledger| ledger.try_apply(context, command))?;
@@ -175,7 +175,7 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
         // redb has statistics only on a write transaction.
         let stats = self.database.begin_write()?.stats()?;
         let used_bytes = stats.allocated_pages() * to_u64(stats.page_size());
-        Ok(self.disk.reclaim(used_bytes)?)
+        Ok(self.disk.mark_unused_space_reusable(used_bytes)?)
     }
 
     fn copy_method(&self) -> CopyMethod {
@@ -203,7 +203,7 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
     }
 
     fn next_deadline(&mut self) -> DatabaseResult<Option<Duration>> {
-        Ok(self.ledger()?.next_deadline())
+        Ok(self.loaded_ledger()?.next_deadline())
     }
 
     fn deadline_reached(&mut self, context: &Context) -> DatabaseResult<()> {
@@ -212,18 +212,18 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
 
     /// Returns whether a query is a long poll that has to wait for a change.
     fn waits(&mut self, query: &[u8]) -> DatabaseResult<bool> {
-        Ok(self.ledger()?.waits_for(query).is_some())
+        Ok(self.loaded_ledger()?.waits_for(query).is_some())
     }
 
     fn insert(&mut self, key: &[u8], value: &[u8]) -> DatabaseResult<()> {
-        self.transaction()?.open_table(ROWS)?.insert(key, value)?;
+        self.ensure_transaction()?.open_table(ROWS)?.insert(key, value)?;
         Ok(())
     }
 
     fn clear(&mut self) -> DatabaseResult<()> {
         self.ledger = None;
         self.dirty_version = None;
-        let transaction = self.transaction()?;
+        let transaction = self.ensure_transaction()?;
         transaction.delete_table(JOURNAL)?;
         transaction.delete_table(ROWS)?;
         // Creates the table again, so that a view can open it.
@@ -236,7 +236,7 @@ impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
         if let Some(version) = self.dirty_version.take() {
             self.write_ledger_rows(version)?;
         }
-        let mut transaction = self.take_transaction()?;
+        let mut transaction = self.take_or_begin_transaction()?;
         let mut journal_table = transaction.open_table(JOURNAL)?;
         for (number, record) in journal {
             match record {

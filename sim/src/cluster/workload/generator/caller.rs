@@ -18,7 +18,7 @@ pub(super) type CallResult = Option<()>;
 const NUMBERS_PER_PROGRAM: u32 = 100_000;
 
 /// The state that a program of the generator keeps between its calls.
-pub(super) struct Caller {
+pub(super) struct RandomCaller {
     pub(super) actor: Actor,
     pub(super) client: Client,
     /// Whether `client` has an operator certificate.
@@ -30,25 +30,29 @@ pub(super) struct Caller {
     /// Opened on first use, and again after it has expired.
     session: Option<Arc<ClientSession>>,
     /// The join tokens that this caller has created.
-    pub(super) tokens: Vec<JoinToken>,
+    pub(super) join_tokens: Vec<JoinToken>,
     /// The last number that [`next_unique_number`](Self::next_unique_number) has returned.
     last_unique_number: u32,
 }
 
-impl Caller {
-    pub(super) fn new(actor: Actor, is_operator: bool, manager: Option<Arc<PartitionManager>>) -> Caller {
+impl RandomCaller {
+    pub(super) fn new(
+        actor: Actor,
+        is_operator: bool,
+        manager: Option<Arc<PartitionManager>>,
+    ) -> RandomCaller {
         let client = open_client(&actor, is_operator);
         // The first range is skipped, so that all numbers are large.
         let range_index = u32::try_from(actor.program_id + 1).expect("a run has few programs");
         let last_unique_number = range_index * NUMBERS_PER_PROGRAM;
-        Caller {
+        RandomCaller {
             actor,
             client,
             is_operator,
             manager,
             manager_index_min: LogIndex::default(),
             session: None,
-            tokens: Vec::new(),
+            join_tokens: Vec::new(),
             last_unique_number,
         }
     }
@@ -103,7 +107,7 @@ impl Caller {
 
     /// Checks the result of a call that only operators may make, and returns its value if it has succeeded.
     ///
-    /// [`Actor::require`] reports a violation, with its second argument as the evidence, if the call was forbidden to an
+    /// [`Actor::check_result`] reports a violation, with its second argument as the evidence, if the call was forbidden to an
     /// operator or has succeeded for another client.
     #[track_caller]
     pub(super) fn check_privileged<T: Debug, E: Display>(&self, result: Result<T, E>) -> Option<T> {
@@ -113,10 +117,10 @@ impl Caller {
             // The error types differ, but each includes the text of the rejection.
             let message = error.to_string();
             let is_forbidden = message.contains(&node::Rejection::Forbidden.to_string());
-            self.actor.require(!is_forbidden, &message);
+            self.actor.check_result(!is_forbidden, &message);
         }
         let value = result.ok()?;
-        self.actor.require(self.is_operator, &value);
+        self.actor.check_result(self.is_operator, &value);
         Some(value)
     }
 }

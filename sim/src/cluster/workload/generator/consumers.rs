@@ -16,7 +16,7 @@ use rivven_cluster::time::WallSeconds;
 use rivven_cluster::{Consumer, PartitionManager};
 use tokio::time::Instant;
 
-use super::caller::{CallResult, Caller};
+use super::caller::{CallResult, RandomCaller};
 use crate::cluster::checkers::{ClientResponse, Needs, Rule, When};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::workload::actor::Actor;
@@ -63,7 +63,7 @@ struct SampledRecord {
 
 impl Consumers {
     /// Makes a call with the consumer of a random partition.
-    pub(super) async fn call(&mut self, caller: &mut Caller) -> CallResult {
+    pub(super) async fn call(&mut self, caller: &mut RandomCaller) -> CallResult {
         let manager = caller.manager().await?;
         let actor = &caller.actor;
         let (topic, partition_number) = random_partition(actor, &manager)?;
@@ -87,7 +87,7 @@ impl Consumers {
             (2, _) => checked_consumer.check_offsets(actor).await?,
             (3, Some(position)) => {
                 if let Some(record) = checked_consumer.sampled_record
-                    && has_tombstones(actor, &manager)
+                    && deletions_leave_tombstones(actor, &manager)
                     && actor.one_in(2)
                 {
                     checked_consumer.search_by_time(actor, record).await;
@@ -95,7 +95,7 @@ impl Consumers {
                     checked_consumer.search_by_offset(actor, position.offset()).await;
                 }
             }
-            (4, Some(position)) => checked_consumer.delete(actor, &manager, &topic, &position).await,
+            (4, Some(position)) => checked_consumer.delete_records(actor, &manager, &topic, &position).await,
             (5 | 6, Some(position)) => checked_consumer.read_batches(actor, &position).await?,
             (_, _) => checked_consumer.read_records(actor).await,
         }
@@ -107,7 +107,7 @@ impl Consumers {
 ///
 /// A tombstone keeps the state of their producer, so that a retry is still deduplicated. Tombstones and the search by time
 /// need the feature level `FENCING`.
-fn has_tombstones(actor: &Actor, manager: &PartitionManager) -> bool {
+fn deletions_leave_tombstones(actor: &Actor, manager: &PartitionManager) -> bool {
     !actor.shape().has_upgrade() && manager.with_metadata(|metadata| metadata.feature_level()) >= FENCING
 }
 
@@ -129,7 +129,7 @@ impl CheckedConsumer {
     async fn check_offsets(&mut self, actor: &Actor) -> CallResult {
         let offsets = actor.call_needing(self.needs.clone(), self.consumer.offsets()).await.ok()?;
         self.check_same_topic(actor);
-        actor.require([offsets.start, offsets.high_watermark, offsets.end].is_sorted(), &offsets);
+        actor.check_result([offsets.start, offsets.high_watermark, offsets.end].is_sorted(), &offsets);
         let partition = Consumer::partition(&self.consumer)?;
         actor.report_response(ClientResponse::Trimmed { partition, start: offsets.start });
         Some(())
@@ -143,7 +143,7 @@ impl CheckedConsumer {
         let expected_start = self.expected_offset.unwrap_or(batches[0].first);
         self.expected_offset = Some(end_offset);
         // A read validates the consumer's position against the leader's log.
-        actor.require(self.consumer.is_checked(), &batches);
+        actor.check_result(self.consumer.is_checked(), &batches);
         for batch in &batches {
             self.batch_boundaries.insert((position.partition(), batch.first));
             self.batch_boundaries.insert((position.partition(), batch.end()));
@@ -157,7 +157,7 @@ impl CheckedConsumer {
     }
 
     /// Deletes records that were read. Without tombstones, it deletes none whose producer may still retry.
-    async fn delete(
+    async fn delete_records(
         &mut self,
         actor: &Actor,
         manager: &Arc<PartitionManager>,
@@ -167,8 +167,8 @@ impl CheckedConsumer {
         let candidate = *self
             .deletion_candidate
             .get_or_insert(CommittedOffset { seen_at: Instant::now(), offset: position.offset() });
-        let retry_period = actor.shape().retries_within();
-        let deletable_end = if has_tombstones(actor, manager) {
+        let retry_period = actor.shape().producer_retry_window();
+        let deletable_end = if deletions_leave_tombstones(actor, manager) {
             position.offset()
         } else if candidate.seen_at.elapsed() > retry_period {
             candidate.offset.min(position.offset())
@@ -198,20 +198,20 @@ impl CheckedConsumer {
                 partition: position.partition(),
                 start: log_start,
             });
-            self.claim_deleted(actor, position.partition(), delete_before, log_start);
-            actor.hit(Mark::RecordsDeleted);
+            self.check_deleted(actor, position.partition(), delete_before, log_start);
+            actor.record_coverage(Mark::RecordsDeleted);
         }
     }
 
     /// Checks that a deletion has left no whole batch before `delete_before`. An unclean election excuses such a batch, because
     /// the election can replace the batches that the consumer has read.
-    fn claim_deleted(&self, actor: &Actor, partition: PartitionId, delete_before: Offset, log_start: Offset) {
+    fn check_deleted(&self, actor: &Actor, partition: PartitionId, delete_before: Offset, log_start: Offset) {
         let mut earlier_boundaries =
             self.batch_boundaries.range((partition, Offset::default())..=(partition, delete_before));
         let Some(&(_, last_boundary)) = earlier_boundaries.next_back() else { return };
         let shown_on_failure = (partition, log_start, last_boundary);
         // The check passes if any state of the model so far explains the result.
-        actor.claim(When::ANY_SO_FAR, shown_on_failure, move |_, state| {
+        actor.check_against_model(When::ANY_SO_FAR, shown_on_failure, move |_, state| {
             let possible_loss = Delta::MayHaveLost(partition);
             let is_unclean_election = state
                 .metadata_command

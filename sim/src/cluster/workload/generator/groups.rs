@@ -1,6 +1,6 @@
 //! Calls about consumer groups: reads any group, and joins, rewinds and deletes one of the generator's own.
 //!
-//! A result is [checked against the model](Actor::claim) of the key-value store. The *window* of a call, a [`When`], is the range
+//! A result is [checked against the model](Actor::check_against_model) of the key-value store. The *window* of a call, a [`When`], is the range
 //! of states that the call can have seen. A closure says whether one state explains the result, or `None` if it cannot tell.
 
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use rivven_cluster::id::Offset;
 use rivven_cluster::{Client, GroupConsumer, PartitionManager};
 use tokio::time::timeout;
 
-use super::caller::{CallResult, Caller};
+use super::caller::{CallResult, RandomCaller};
 use crate::cluster::app::formats::GROUP_NAME;
 use crate::cluster::app::names::FIRST_TOPIC;
 use crate::cluster::checkers::{ClientResponse, State, When};
@@ -25,9 +25,9 @@ use crate::cluster::workload::records::report_records;
 const GENERATOR_GROUP: &str = "spare/group";
 
 /// Makes one random call about a group.
-pub(super) async fn call(caller: &mut Caller) -> CallResult {
+pub(super) async fn call(caller: &mut RandomCaller) -> CallResult {
     let manager = caller.manager().await?;
-    let Caller { actor, client, .. } = &*caller;
+    let RandomCaller { actor, client, .. } = &*caller;
     let group_name = actor.pick([GROUP_NAME, GENERATOR_GROUP])?;
     let group = GroupPositions::new(Arc::clone(&manager), group_name, FIRST_TOPIC);
     // The group of the other programs gets only the first three choices, which read.
@@ -45,7 +45,7 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
 async fn read_positions(actor: &Actor, group: &GroupPositions, group_name: &'static str) -> CallResult {
     let window = actor.linearization_window();
     let committed = actor.call(group.committed()).await.ok()?;
-    actor.claim(window, committed, move |committed, state| {
+    actor.check_against_model(window, committed, move |committed, state| {
         Some(stored_positions(state, group_name)? == *committed)
     });
     Some(())
@@ -54,9 +54,9 @@ async fn read_positions(actor: &Actor, group: &GroupPositions, group_name: &'sta
 async fn list_members(actor: &Actor, group: &GroupPositions, group_name: &'static str) -> CallResult {
     let window = actor.linearization_window();
     let members = actor.call(GroupPositions::members(group)).await.ok()?;
-    actor.claim(window, members, move |members, state| {
+    actor.check_against_model(window, members, move |members, state| {
         let keys = GroupKeys::new(group_name, FIRST_TOPIC);
-        let entries = state.entries(&keys.members())?;
+        let entries = state.key_values(&keys.members())?;
         let expected_members = entries.iter().filter_map(|(_, entry)| keys.decode_member(&entry.value).ok());
         Some(expected_members.eq(members.iter().cloned()))
     });
@@ -67,7 +67,7 @@ async fn list_members(actor: &Actor, group: &GroupPositions, group_name: &'stati
 async fn list_groups(actor: &Actor, client: &Client, group_name: &'static str) -> CallResult {
     let window = actor.linearization_window();
     let groups = actor.call(GroupPositions::list(client)).await.ok()?;
-    actor.claim(window, groups, move |groups, state| {
+    actor.check_against_model(window, groups, move |groups, state| {
         let listed_count =
             groups.iter().filter(|(name, topic)| name == group_name && topic == FIRST_TOPIC).count();
         let expected_count = if stored_positions(state, group_name)?.is_empty() { 0 } else { 1 };
@@ -80,13 +80,13 @@ async fn delete(actor: &Actor, group: &GroupPositions) -> CallResult {
     let window = actor.linearization_window();
     let had_positions = actor.call(GroupPositions::delete(group)).await.ok()?;
     // One state of the window is the one before the deletion.
-    actor.claim(window, had_positions, |had_positions, state| {
+    actor.check_against_model(window, had_positions, |had_positions, state| {
         let has_positions = !stored_positions(state, GENERATOR_GROUP)?.is_empty();
         Some(has_positions == *had_positions)
     });
     // Another state is the one after it. Only partition 0 is checked: a member may add other partitions between the
     // call's read and its deletions.
-    actor.claim(window, had_positions, |_, state| {
+    actor.check_against_model(window, had_positions, |_, state| {
         Some(!stored_positions(state, GENERATOR_GROUP)?.contains_key(&0))
     });
     Some(())
@@ -103,7 +103,8 @@ async fn rewind(actor: &Actor, group: &GroupPositions) -> CallResult {
         StartAt::Offset(requested_offset) => position.offset() == requested_offset,
         StartAt::Earliest | StartAt::Latest => true,
     };
-    actor.require(position.partition().number == partition_number && is_offset_valid, (start, &position));
+    actor
+        .check_result(position.partition().number == partition_number && is_offset_valid, (start, &position));
     if start == StartAt::Earliest {
         // The position is the log start offset, so all earlier records have been deleted.
         let partition = position.partition();
@@ -111,7 +112,7 @@ async fn rewind(actor: &Actor, group: &GroupPositions) -> CallResult {
     }
     let window = actor.linearization_window();
     actor.call(GroupPositions::store(group, core::slice::from_ref(&position))).await.ok()?;
-    claim_stored(actor, window, position);
+    check_position_stored(actor, window, position);
     Some(())
 }
 
@@ -150,26 +151,26 @@ async fn join_and_commit(actor: &Actor, manager: Arc<PartitionManager>) -> CallR
         events.push(event);
     }
     let has_gained = |partition_number: u32| events.contains(&GroupEvent::Gained(partition_number));
-    actor.require(has_gained(partition.number), &events);
+    actor.check_result(has_gained(partition.number), &events);
     if member.owns(&batch) {
         let owned_partitions = GroupConsumer::partitions(&member);
-        actor.require(owned_partitions.contains(&partition.number), &owned_partitions);
+        actor.check_result(owned_partitions.contains(&partition.number), &owned_partitions);
     }
     let lag_by_partition = member.lag();
-    actor.require(lag_by_partition.keys().copied().all(has_gained), &lag_by_partition);
+    actor.check_result(lag_by_partition.keys().copied().all(has_gained), &lag_by_partition);
     if actor.one_in(2) {
         // Marks the batch as processed.
         member.finish();
     }
     actor.call(member.commit()).await.ok()?;
-    claim_stored(actor, window, batch.position);
+    check_position_stored(actor, window, batch.position);
     actor.call(GroupConsumer::close(member)).await.ok()
 }
 
 /// Checks that the generator's group has this position in one of the states of `window`.
 #[track_caller]
-fn claim_stored(actor: &Actor, window: When, position: RecordPosition) {
-    actor.claim(window, position, |position, state| {
+fn check_position_stored(actor: &Actor, window: When, position: RecordPosition) {
+    actor.check_against_model(window, position, |position, state| {
         let positions = stored_positions(state, GENERATOR_GROUP)?;
         let stored = positions.get(&position.partition().number).and_then(Option::as_ref);
         let Some(stored) = stored else { return Some(false) };
@@ -182,7 +183,7 @@ fn claim_stored(actor: &Actor, window: When, position: RecordPosition) {
 fn stored_positions(state: &State, group_name: &str) -> Option<BTreeMap<u32, Option<RecordPosition>>> {
     let keys = GroupKeys::new(group_name, FIRST_TOPIC);
     let mut positions = BTreeMap::new();
-    for (key, entry) in state.entries(&keys.positions())? {
+    for (key, entry) in state.key_values(&keys.positions())? {
         let (_group, _topic, partition_number) = GroupKeys::parse(&key)?;
         positions.insert(partition_number, keys.decode_position(&entry.value).ok()?);
     }

@@ -13,15 +13,15 @@ use rivven_cluster::raft::Position;
 use rivven_cluster::{Client, Lease, LockGuard};
 use tokio::time::timeout;
 
-use super::caller::{CallResult, Caller, may_have_written};
+use super::caller::{CallResult, RandomCaller, may_have_written};
 use crate::cluster::app::formats::KEY_PREFIX;
 use crate::cluster::app::names::RECIPE_NAME;
 use crate::cluster::checkers::{State, When};
 use crate::cluster::workload::actor::{Actor, Phase, random_session_lifetime};
 
 /// Makes one random call.
-pub(super) async fn call(caller: &mut Caller) -> CallResult {
-    let Caller { actor, client, .. } = &*caller;
+pub(super) async fn call(caller: &mut RandomCaller) -> CallResult {
+    let RandomCaller { actor, client, .. } = &*caller;
     // There are only two keys, so that callers contend.
     let key = Bytes::from(format!("{KEY_PREFIX}note {}", actor.below(2)));
     match actor.below(12) {
@@ -43,12 +43,12 @@ async fn delete(actor: &Actor, client: &Client, key: Bytes) -> CallResult {
     let existed = actor.call(Client::delete(client, key.clone())).await.ok()?;
     // The window must have a state from before the deletion, in which the key is present if it existed.
     let deleted_key = key.clone();
-    actor.claim(window, existed, move |existed, state| {
+    actor.check_against_model(window, existed, move |existed, state| {
         let is_absent = state.has_value(&deleted_key, None)?;
         Some(is_absent != *existed)
     });
     // It must also have a state from after the deletion, in which the key is absent.
-    actor.claim(window, existed, move |_, state| state.has_value(&key, None));
+    actor.check_against_model(window, existed, move |_, state| state.has_value(&key, None));
     Some(())
 }
 
@@ -59,7 +59,7 @@ async fn read(actor: &Actor, client: &Client, key: Bytes) -> CallResult {
     } else {
         actor.call(client.watch_query(key.clone())).await.ok()?
     };
-    actor.claim(window, response, move |response, state| {
+    actor.check_against_model(window, response, move |response, state| {
         let Ok(Answer::Value(value)) = Answer::decode(&response.answer) else { return Some(false) };
         let applied_index = state.entry.at.index;
         if applied_index != response.applied {
@@ -73,12 +73,14 @@ async fn read(actor: &Actor, client: &Client, key: Bytes) -> CallResult {
 async fn raise_feature_level(actor: &Actor, client: &Client) -> CallResult {
     actor.call(client.raise_feature_level()).await.ok()?;
     // Any earlier state may explain a success: the client remembers the level, even after a restore has lowered it.
-    actor.claim(When::ANY_SO_FAR, (), |(), state| Some(state.metadata.feature_level() >= TRANSACTIONS));
+    actor.check_against_model(When::ANY_SO_FAR, (), |(), state| {
+        Some(state.metadata.feature_level() >= TRANSACTIONS)
+    });
     Some(())
 }
 
 /// Writes a unique value: with `put`, as a raw command with or without a session, or with a compare-and-set.
-async fn write(caller: &mut Caller, key: Bytes) -> CallResult {
+async fn write(caller: &mut RandomCaller, key: Bytes) -> CallResult {
     let actor = &caller.actor.clone();
     let client = &caller.client.clone();
     let value = Bytes::from(caller.next_unique_number().to_string());
@@ -105,7 +107,8 @@ async fn write(caller: &mut Caller, key: Bytes) -> CallResult {
         Err(_) => When::Never,
     };
     // The value is unique, so no state may have it if the write has failed for certain.
-    actor.claim(written_when, write_result, move |_, state| state.has_value(&key, Some(&value)));
+    actor
+        .check_against_model(written_when, write_result, move |_, state| state.has_value(&key, Some(&value)));
     Some(())
 }
 
@@ -125,13 +128,13 @@ async fn compare_and_set(
     let result = actor.call(client.compare_and_set(key.clone(), expected_value.clone(), value.clone())).await;
     let key = key.clone();
     if let Err(ClientError::Conflict(actual_value)) = result.clone() {
-        actor.require(actual_value != expected_value, &actual_value);
-        actor.claim(window, actual_value, move |actual_value, state| {
+        actor.check_result(actual_value != expected_value, &actual_value);
+        actor.check_against_model(window, actual_value, move |actual_value, state| {
             state.has_value(&key, actual_value.as_ref())
         });
     } else if let Ok(position) = &result {
         let before_write = When::At(LogIndex::new(position.index.value() - 1));
-        actor.claim(before_write, expected_value, move |expected_value, state| {
+        actor.check_against_model(before_write, expected_value, move |expected_value, state| {
             state.has_value(&key, expected_value.as_ref())
         });
     }
@@ -148,14 +151,14 @@ async fn take_lock(actor: &Actor, client: &Client) -> CallResult {
     let fencing_token = guard.token();
     let lease = LockGuard::lease(&guard).clone();
     // The holder's key is the first of the queue, and the index of its creation is the fencing token.
-    actor.claim(window, fencing_token, |fencing_token, state| {
+    actor.check_against_model(window, fencing_token, |fencing_token, state| {
         let queue = queue_entries(state, Queue::Lock, LOCK_NAME)?;
         Some(queue.first().is_some_and(|holder| holder.created.value() == *fencing_token))
     });
     if actor.one_in(2) {
         let release_window = actor.linearization_window();
         actor.call(guard.release()).await.ok()?;
-        actor.claim(release_window, fencing_token, |fencing_token, state| {
+        actor.check_against_model(release_window, fencing_token, |fencing_token, state| {
             let queue = queue_entries(state, Queue::Lock, LOCK_NAME)?;
             Some(queue.iter().all(|entry| entry.created.value() != *fencing_token))
         });
@@ -164,7 +167,7 @@ async fn take_lock(actor: &Actor, client: &Client) -> CallResult {
         // Both the lease and the guard must signal the loss.
         let both_lost = async { tokio::join!(biased; Lease::lost(&lease), LockGuard::lost(&guard)) };
         let loss_signal = timeout(actor.call_timeout(), both_lost).await;
-        actor.require(loss_signal.is_ok() && lease.remaining().is_none(), loss_signal);
+        actor.check_result(loss_signal.is_ok() && lease.remaining().is_none(), loss_signal);
     }
     Some(())
 }
@@ -172,7 +175,7 @@ async fn take_lock(actor: &Actor, client: &Client) -> CallResult {
 async fn read_election_leader(actor: &Actor, client: &Client) -> CallResult {
     let window = actor.linearization_window();
     let leader = actor.call(client.leader(RECIPE_NAME)).await.ok()?;
-    actor.claim(window, leader, |leader, state| {
+    actor.check_against_model(window, leader, |leader, state| {
         let candidates = queue_entries(state, Queue::Election, RECIPE_NAME)?;
         // A leader is reported as its value and its fencing token.
         let expected_leader = candidates.first().map(|first| (first.value.clone(), first.created.value()));
@@ -184,7 +187,7 @@ async fn read_election_leader(actor: &Actor, client: &Client) -> CallResult {
 async fn read_service_instances(actor: &Actor, client: &Client) -> CallResult {
     let window = actor.linearization_window();
     let instances = actor.call(client.instances(RECIPE_NAME)).await.ok()?;
-    actor.claim(window, instances, |instances, state| {
+    actor.check_against_model(window, instances, |instances, state| {
         let registrations = queue_entries(state, Queue::Service, RECIPE_NAME)?;
         Some(registrations.iter().map(|entry| &entry.value).eq(instances))
     });
@@ -195,7 +198,7 @@ async fn read_service_instances(actor: &Actor, client: &Client) -> CallResult {
 async fn read_lock_queue(actor: &Actor, client: &Client) -> CallResult {
     let window = actor.linearization_window();
     let places = actor.call(client.lock_places(RECIPE_NAME)).await.ok()?;
-    actor.claim(window, places, |places, state| {
+    actor.check_against_model(window, places, |places, state| {
         // The shared places at the head of the queue hold the lock, or else the first place does.
         let shared_count = places.iter().take_while(|place| place.is_shared).count();
         let holder_count = if shared_count == 0 { 1 } else { shared_count };
@@ -212,7 +215,7 @@ async fn read_lock_queue(actor: &Actor, client: &Client) -> CallResult {
 
 /// Returns the entries of a queue in their order, or `None` if the model lacks the keys. A key without a session is not queued.
 fn queue_entries(state: &State, queue: Queue, name: &str) -> Option<Vec<Entry>> {
-    let entries = state.entries(&Range::prefix(queue.prefix(name)))?.into_iter().map(|(_, entry)| entry);
+    let entries = state.key_values(&Range::prefix(queue.prefix(name)))?.into_iter().map(|(_, entry)| entry);
     let mut entries: Vec<Entry> = entries.filter(|entry| entry.session.is_some()).collect();
     entries.sort_by_key(|entry| entry.created);
     Some(entries)

@@ -12,7 +12,7 @@ use rivven_cluster::state_machine::{DatabaseApi, Rules};
 use rivven_cluster::{Client, Replicated as _};
 use tokio::time::timeout;
 
-use super::caller::{CallResult, Caller, may_have_written};
+use super::caller::{CallResult, RandomCaller, may_have_written};
 use crate::cluster::app::ledger::{Command, Ledger, Query};
 use crate::cluster::checkers::{Needs, State, When};
 use crate::cluster::observe::coverage::Mark;
@@ -45,13 +45,13 @@ impl DatabaseApi for LedgerApi {
 }
 
 /// Makes one random call. Half of all calls are commands.
-pub(super) async fn call(caller: &mut Caller) -> CallResult {
-    let Caller { actor, client, .. } = &*caller;
+pub(super) async fn call(caller: &mut RandomCaller) -> CallResult {
+    let RandomCaller { actor, client, .. } = &*caller;
     let ledger = &Client::typed::<LatestLedger>(client);
     match actor.below(12) {
         0..6 => apply(caller).await?,
         6 | 7 => {
-            let random_query = actor.draw(Query::draw);
+            let random_query = actor.with_rng(Query::draw);
             checked_query(actor, ledger, random_query).await?;
         }
         8 | 9 => watch_deposits(actor, ledger).await?,
@@ -73,24 +73,25 @@ async fn watch_deposits(actor: &Actor, ledger: &TypedClient<'_, LatestLedger>) -
         return None;
     };
     let new_total = result.ok()?;
-    actor.require(new_total != seen_total, new_total);
-    actor.claim(window, new_total, move |reply, state| is_expected_reply(*reply, &query, state));
+    actor.check_result(new_total != seen_total, new_total);
+    actor
+        .check_against_model(window, new_total, move |reply, state| is_expected_reply(*reply, &query, state));
     Some(())
 }
 
 async fn send_panicking_query(actor: &Actor, ledger: &TypedClient<'_, LatestLedger>) {
     let result = actor.call(ledger.query(&Query::Poison)).await;
-    actor.require(result.is_err(), &result);
+    actor.check_result(result.is_err(), &result);
     if matches!(result, Err(ClientError::Rejected(Rejection::QueryPanicked(_)))) {
-        actor.hit(Mark::QueryPanicked);
+        actor.record_coverage(Mark::QueryPanicked);
     }
 }
 
 /// Applies a random command with either kind of typed client, with or without a session.
-async fn apply(caller: &mut Caller) -> CallResult {
+async fn apply(caller: &mut RandomCaller) -> CallResult {
     let actor = &caller.actor.clone();
     let client = &caller.client.clone();
-    let mut command = actor.draw(Command::draw);
+    let mut command = actor.with_rng(Command::draw);
     if actor.shape().sets_alarms && actor.one_in(4) {
         command = Command::Alarm(actor.below(ALARM_DELAY_MS_MAX));
     } else if let Command::Deposit(_, amount) = &mut command {
@@ -119,14 +120,14 @@ async fn apply(caller: &mut Caller) -> CallResult {
     if let Ok((index, answer)) = result {
         // The model keeps the last command of each state, with its index and its answer.
         let expected = Some((index, command.clone(), answer));
-        actor.claim(When::At(index), expected, |expected, state| {
+        actor.check_against_model(When::At(index), expected, |expected, state| {
             Some(state.accounts.as_ref()?.last_command == *expected)
         });
     }
     // The amount of a deposit is unique. With `When::Never`, it is a violation if any state has applied the deposit at another
     // index than the acknowledged one.
     if matches!(command, Command::Deposit(..)) {
-        actor.claim(When::Never, result, move |result, state| {
+        actor.check_against_model(When::Never, result, move |result, state| {
             let (index, last_command, _answer) = state.accounts.as_ref()?.last_command.as_ref()?;
             let is_acknowledged_index =
                 result.as_ref().is_ok_and(|(acknowledged_index, _)| acknowledged_index == index);
@@ -140,7 +141,9 @@ async fn apply(caller: &mut Caller) -> CallResult {
 async fn checked_query(actor: &Actor, ledger: &TypedClient<'_, LatestLedger>, query: Query) -> Option<u64> {
     let window = actor.linearization_window();
     let reply = actor.call(TypedClient::query(ledger, &query)).await.ok()?;
-    actor.claim(window, (query, reply), |(query, reply), state| is_expected_reply(*reply, query, state));
+    actor.check_against_model(window, (query, reply), |(query, reply), state| {
+        is_expected_reply(*reply, query, state)
+    });
     Some(reply)
 }
 
@@ -151,7 +154,9 @@ fn is_expected_reply(reply: u64, query: &Query, state: &State) -> Option<bool> {
         return Some(accounts.ledger.query(query.clone()) == reply);
     }
     // An alarm may ring late, so the reply may name an overdue one. But it must not skip an alarm that is not due yet.
-    let Some(next_deadline) = accounts.alarm_deadlines.iter().find(|deadline| **deadline > state.time) else {
+    let Some(next_deadline) =
+        accounts.alarm_deadlines.iter().find(|deadline| **deadline > state.cluster_time)
+    else {
         return Some(true);
     };
     Some(reply != NO_ALARM && Duration::from_millis(reply) <= *next_deadline)
@@ -173,7 +178,9 @@ async fn wait_for_alarm(actor: &Actor, ledger: &TypedClient<'_, LatestLedger>) -
     match actor.until_phase(Phase::WorkOver, watch).await? {
         Ok(result) => {
             let reply = result.ok()?;
-            actor.claim(window, reply, move |reply, state| is_expected_reply(*reply, &query, state));
+            actor.check_against_model(window, reply, move |reply, state| {
+                is_expected_reply(*reply, &query, state)
+            });
         }
         Err(_timed_out) => {
             // The timeout counts as a failed call, which is a violation if a quorum was available.

@@ -13,11 +13,11 @@ use rivven_cluster::quic::AccessError;
 use rivven_cluster::raft::Step;
 use rivven_cluster::{Client, Consumer, PartitionManager, Producer, node};
 
-use super::caller::{CallResult, Caller, open_client};
+use super::caller::{CallResult, RandomCaller, open_client};
 use crate::cluster::checkers::{Rule, When};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::workload::actor::{Actor, random_session_lifetime};
-use crate::cluster::workload::admin::create_unreplicated_topic;
+use crate::cluster::workload::admin::unreplicated_topic_command;
 use crate::cluster::workload::records::random_partition;
 use crate::cluster::world::identities::node_id;
 
@@ -41,7 +41,7 @@ impl Attempt {
 }
 
 /// Makes one random call that must fail, and reports a violation if it succeeds.
-pub(super) async fn call(caller: &mut Caller) -> CallResult {
+pub(super) async fn call(caller: &mut RandomCaller) -> CallResult {
     let actor = &caller.actor.clone();
     let is_operator = actor.one_in(2);
     let client = &open_client(actor, is_operator);
@@ -58,7 +58,7 @@ pub(super) async fn call(caller: &mut Caller) -> CallResult {
     if has_succeeded {
         actor.report_violation(Rule::Clients, format!("{description} succeeded"));
     }
-    actor.hit(Mark::BlunderRejected);
+    actor.record_coverage(Mark::BlunderRejected);
     Some(())
 }
 
@@ -154,12 +154,12 @@ fn invalid_command(actor: &Actor, metadata: &Metadata) -> Option<Command> {
         0 => {
             let overlong_name = "a".repeat(250);
             let invalid_name = actor.pick(["", ".", "..", "a b", "ä", &overlong_name])?;
-            create_unreplicated_topic(invalid_name, vec![vec![node]])
+            unreplicated_topic_command(invalid_name, vec![vec![node]])
         }
         // The replicas of each partition: no partitions, a duplicate replica, and a replica on an unknown node.
-        1 => create_unreplicated_topic("blunder", Vec::new()),
-        2 => create_unreplicated_topic("blunder", vec![vec![node, node]]),
-        3 => create_unreplicated_topic("blunder", vec![vec![node_id(UNKNOWN_NODE)]]),
+        1 => unreplicated_topic_command("blunder", Vec::new()),
+        2 => unreplicated_topic_command("blunder", vec![vec![node, node]]),
+        3 => unreplicated_topic_command("blunder", vec![vec![node_id(UNKNOWN_NODE)]]),
         // A weight must be positive.
         4 => Command::SetShare { node, seen: node_record.changed, weight: 0, rack: None },
         // Only the controller finishes a plan.
@@ -207,7 +207,7 @@ async fn request_invalid_policy(actor: &Actor, client: &Client) -> Option<Attemp
             let result = client.revoke(Revocation::Name(node::Caller::Node(node).into())).await;
             if result.is_ok() {
                 // The revocation is valid only if the node was neither a member nor suspended in some state so far.
-                actor.claim(When::ANY_SO_FAR, node, |node, state| {
+                actor.check_against_model(When::ANY_SO_FAR, node, |node, state| {
                     let is_outsider =
                         !state.members.contains(*node) && !state.members.suspended().contains_key(node);
                     Some(is_outsider)
@@ -225,7 +225,7 @@ async fn request_invalid_policy(actor: &Actor, client: &Client) -> Option<Attemp
     if let Err(AccessError::Refused(error)) = &result {
         // The cluster may not have the feature level of access control yet.
         let is_expected = [expected_error, PolicyError::FeatureLevel].contains(error);
-        actor.require(is_expected, (description, error));
+        actor.check_result(is_expected, (description, error));
     }
     Some(Attempt::new(description, result.is_ok()))
 }

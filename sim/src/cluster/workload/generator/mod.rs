@@ -31,7 +31,7 @@ use rivven_cluster::primitives::to_usize;
 use rivven_cluster::quic::BoxFuture;
 use tokio::time::timeout;
 
-use self::caller::Caller;
+use self::caller::RandomCaller;
 use self::consumers::Consumers;
 use super::actor::{Actor, Phase};
 use crate::cluster::scenario::conditions::{Program, Traffic};
@@ -123,7 +123,7 @@ impl Role {
     }
 
     /// Returns the longest delay between two calls, in milliseconds.
-    fn delay_ms_max(&self, caller: &Caller) -> u64 {
+    fn delay_ms_max(&self, caller: &RandomCaller) -> u64 {
         match self {
             // Administrators slow down once a topic exists. Their total rate does not depend on their number.
             Role::Administrator if caller.knows_topics() => 800 * ADMINISTRATOR_COUNT,
@@ -147,7 +147,7 @@ pub(super) fn program(actor: Actor, role: Role) -> BoxFuture<()> {
         };
         let shared_manager =
             if let Role::Consumer(manager) = &role { Some(Arc::clone(manager)) } else { None };
-        let mut caller = Caller::new(actor.clone(), is_operator, shared_manager);
+        let mut caller = RandomCaller::new(actor.clone(), is_operator, shared_manager);
         while !actor.is_work_over() {
             let subject = *actor.pick(&subjects).expect("each role has a subject");
             let pending_call = call(subject, &mut caller, &mut consumers);
@@ -166,10 +166,10 @@ pub(super) fn program(actor: Actor, role: Role) -> BoxFuture<()> {
 }
 
 /// Makes one call about a subject, unless the run has no such calls at this time.
-async fn call(subject: Subject, caller: &mut Caller, consumers: &mut Consumers) {
+async fn call(subject: Subject, caller: &mut RandomCaller, consumers: &mut Consumers) {
     let actor = &caller.actor;
     let traffic = if subject == Subject::Records { Traffic::Records } else { Traffic::Log };
-    if !actor.is_active(traffic) {
+    if !actor.may_send(traffic) {
         return;
     }
     // `None` means that the call was skipped or has ended early, which needs no handling.

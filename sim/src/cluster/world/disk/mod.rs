@@ -81,7 +81,7 @@ pub(super) struct DatabaseDisk {
     /// Highest release of the application that has ever opened the database.
     pub(super) highest_release_opened: u16,
     /// Whether a fault has occurred since the database was opened that would explain an error.
-    pub(super) may_fail: bool,
+    pub(super) has_excusing_fault: bool,
     /// Whether the device may still hold the database of another cluster.
     pub(super) may_be_foreign: bool,
     /// Whether it is a bug if the database lacks a complete state. That holds once the node has restored a snapshot, and has
@@ -233,7 +233,7 @@ impl NodeDisk {
     }
 
     /// Records a snapshot that the store has saved, which is durable only after [`complete_save`](Self::complete_save).
-    pub(super) fn begin_save(&mut self, snapshot: &Snapshot) {
+    pub(super) fn track_pending_save(&mut self, snapshot: &Snapshot) {
         if let Some(disk) = self.production_disk() {
             disk.inventory.snapshots.begin_save(snapshot.at);
         }
@@ -249,23 +249,23 @@ impl NodeDisk {
 
     /// Checks whether the write in progress creates, renames or removes a file.
     pub(super) fn has_pending_name_change(&self) -> bool {
-        self.folder().is_some_and(SimFolder::has_pending_name_change)
+        self.folder().is_some_and(SimFolder::is_renaming)
     }
 
     /// Ends the process with a crash of the kind `crash_mode`, and decides what happens to the write in progress.
-    pub(super) fn cut(&mut self, crash_mode: CrashMode, rng: &mut Stream) -> InterruptedWrite {
+    pub(super) fn crash(&mut self, crash_mode: CrashMode, rng: &mut Stream) -> InterruptedWrite {
         // With the clone, the draws for the log do not depend on whether there is a database.
-        self.database.cut(crash_mode, &mut rng.clone());
-        self.cut_log(crash_mode, rng)
+        self.database.crash(crash_mode, &mut rng.clone());
+        self.crash_log(crash_mode, rng)
     }
 
-    /// Like [`Self::cut`], for the log only.
-    pub(super) fn cut_log(&mut self, crash_mode: CrashMode, rng: &mut Stream) -> InterruptedWrite {
+    /// Like [`Self::crash`], for the log only.
+    pub(super) fn crash_log(&mut self, crash_mode: CrashMode, rng: &mut Stream) -> InterruptedWrite {
         self.run_deferred_write();
         self.pending_write = None;
         match &mut self.log {
-            LogDisk::Model(disk) => disk.cut(rng),
-            LogDisk::Production(disk) => disk.cut(crash_mode, rng),
+            LogDisk::Model(disk) => disk.crash(rng),
+            LogDisk::Production(disk) => disk.crash(crash_mode, rng),
         }
     }
 
@@ -282,7 +282,7 @@ impl NodeDisk {
 
     /// Replaces the content of the disk by an image. The process must have ended. Returns `true` if the content
     /// changed.
-    pub(super) fn replace(&mut self, image: Image) -> bool {
+    pub(super) fn load_image(&mut self, image: Image) -> bool {
         let has_changed = self.image() != image;
         match (&mut self.log, image) {
             (LogDisk::Model(disk), Image::Model(image)) => {
@@ -309,7 +309,7 @@ impl NodeDisk {
 
     /// Replaces the files of a segment log. The process must have ended.
     pub(super) fn replace_files(&mut self, files: Vec<(String, Vec<u8>)>) {
-        self.replace(Image::Files(folder::Image::from_files(files)));
+        self.load_image(Image::Files(folder::Image::from_files(files)));
     }
 
     /// Reads the durable state from a copy of a segment log.
@@ -321,28 +321,28 @@ impl NodeDisk {
 
     /// Empties the disk. The process must have ended. Returns `true` if the disk held anything.
     pub(super) fn wipe(&mut self) -> bool {
-        self.database.replace(DatabaseImage::default());
+        self.database.replace_contents(DatabaseImage::default());
         self.wipe_log()
     }
 
     /// Empties the disk, except for the database. Returns `true` if the store held anything.
     fn wipe_log(&mut self) -> bool {
         let old_image = self.image();
-        self.replace(old_image.to_empty());
+        self.load_image(old_image.to_empty());
         !old_image.is_empty()
     }
 
     /// Flips bits of the stored data and returns their number, which is 0 for the model of a store.
-    pub(super) fn flip_bits(&mut self, rng: &mut Stream) -> u64 {
+    pub(super) fn inject_bit_rot(&mut self, rng: &mut Stream) -> u64 {
         let Some(disk) = self.production_disk() else { return 0 };
-        disk.medium.rot(rng)
+        disk.medium.inject_bit_rot(rng)
     }
 
     /// Returns the folder of a segment log.
     fn folder(&self) -> Option<&SimFolder> {
         match &self.log {
             LogDisk::Model(_) => None,
-            LogDisk::Production(disk) => disk.medium.folder(),
+            LogDisk::Production(disk) => disk.medium.as_folder(),
         }
     }
 
@@ -365,9 +365,9 @@ impl NodeDisk {
 
     /// Repairs bit rot with a task that comes from the simulator, without the node's knowledge. Declines if the disk has
     /// failed or has a fault.
-    pub(super) fn undo_decay(&mut self, task: &Upkeep) -> UpkeepResult {
+    pub(super) fn repair_out_of_band(&mut self, task: &Upkeep) -> UpkeepResult {
         self.run_deferred_write();
-        if self.has_failed || self.has_faults() {
+        if self.has_failed || self.has_error_or_misdirection_fault() {
             return UpkeepResult::Declined;
         }
         let Some(disk) = self.production_disk() else { return UpkeepResult::Declined };
@@ -406,7 +406,7 @@ impl NodeDisk {
     /// whether it has done any damage.
     pub(super) fn damage_snapshot(&mut self, random_offset: usize) -> bool {
         let Some(ProductionDisk { medium, inventory, .. }) = self.production_disk() else { return false };
-        medium.folder().is_some_and(|folder| inventory.snapshots.try_damage(folder, random_offset))
+        medium.as_folder().is_some_and(|folder| inventory.snapshots.try_damage(folder, random_offset))
     }
 
     /// Records that the node has reported the repair of its snapshot at `index`.
@@ -430,7 +430,7 @@ impl NodeDisk {
         inventory
             .damaged_headers
             .iter()
-            .any(|SegmentOffset { segment, .. }| folder.has(&format!("{segment}.gap")))
+            .any(|SegmentOffset { file_name: segment, .. }| folder.has_file(&format!("{segment}.gap")))
     }
 
     /// Deletes the checkpoint of a segment log. The process must have ended.
@@ -506,7 +506,7 @@ impl ModelDisk {
         }
     }
 
-    fn cut(&mut self, rng: &mut Stream) -> InterruptedWrite {
+    fn crash(&mut self, rng: &mut Stream) -> InterruptedWrite {
         let Some(batch) = self.in_flight.take() else { return InterruptedWrite::Idle };
         let has_write_fault = self.disk_faults.is_full || self.disk_faults.fails_next_sync;
         if has_write_fault || rng.chance(1, 2) {

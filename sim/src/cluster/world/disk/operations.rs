@@ -22,7 +22,7 @@ impl NodeDisk {
     }
 
     /// Runs a task other than a write, after any deferred write, and returns its result.
-    pub(in crate::cluster::world) fn run(&mut self, task: StoreTask) -> NodeInput {
+    pub(in crate::cluster::world) fn run_non_write_task(&mut self, task: StoreTask) -> NodeInput {
         self.run_deferred_write();
         task.run(self)
     }
@@ -38,13 +38,13 @@ impl NodeDisk {
     /// Completes the write in progress, and returns its result. Returns `None` if no write was submitted.
     pub(in crate::cluster::world) fn complete_write(&mut self) -> Option<NodeInput> {
         self.run_deferred_write();
-        self.settle();
+        self.make_last_write_durable();
         let Some(PendingWrite::Executed(result)) = self.pending_write.take() else { return None };
         Some(result)
     }
 
     /// Makes the last write durable.
-    pub(in crate::cluster::world) fn settle(&mut self) {
+    pub(in crate::cluster::world) fn make_last_write_durable(&mut self) {
         match &mut self.log {
             LogDisk::Model(disk) => {
                 if let Some(batch) = disk.in_flight.take() {
@@ -61,7 +61,7 @@ impl NodeDisk {
     }
 
     /// Checks whether a change of the store has failed in this process.
-    pub(in crate::cluster::world) fn has_failed(&self) -> bool {
+    pub(in crate::cluster::world) fn has_store_failed(&self) -> bool {
         self.has_failed
     }
 
@@ -71,7 +71,7 @@ impl NodeDisk {
     }
 
     /// Checks for a fault that fails an operation or misdirects a write.
-    pub(super) fn has_faults(&self) -> bool {
+    pub(super) fn has_error_or_misdirection_fault(&self) -> bool {
         let faults = self.disk_faults();
         faults.causes_errors() || faults.misdirects_by.is_some()
     }
@@ -126,7 +126,7 @@ impl Storage for NodeDisk {
     fn upkeep(&mut self, task: &Upkeep) -> Result<UpkeepResult, StorageError> {
         let result = self.change_store(|node_disk| {
             // A scrub or a repair must not use up a fault that is meant for a write.
-            if !node_disk.has_faults()
+            if !node_disk.has_error_or_misdirection_fault()
                 && let Some(disk) = node_disk.production_disk()
             {
                 disk.store().upkeep(task)
@@ -152,17 +152,18 @@ impl Storage for NodeDisk {
 
     /// Returns whether a full disk has free space again.
     fn regains_room(&mut self) -> bool {
-        !self.has_faults() && self.production_disk().is_some_and(|disk| disk.store().regains_room())
+        !self.has_error_or_misdirection_fault()
+            && self.production_disk().is_some_and(|disk| disk.store().regains_room())
     }
 
     /// Closes the store for a graceful shutdown. The last write becomes durable first, and then those of the closing itself.
     fn finish(&mut self) -> Result<(), StorageError> {
-        self.settle();
+        self.make_last_write_durable();
         self.change_store(|node_disk| match &mut node_disk.log {
             LogDisk::Model(_) => Ok(()),
             LogDisk::Production(disk) => disk.store().finish(),
         })?;
-        self.settle();
+        self.make_last_write_durable();
         Ok(())
     }
 }

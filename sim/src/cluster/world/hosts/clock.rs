@@ -47,7 +47,7 @@ impl Clock for SkewedClock {
     }
 
     fn wall(&self) -> WallSeconds {
-        wall_at(self.now().as_nanos())
+        wall_clock_at(self.now().as_nanos())
     }
 }
 
@@ -57,6 +57,6 @@ pub(crate) fn sim_millis() -> u64 {
 }
 
 /// Converts nanoseconds since the start of the run to wall-clock time.
-pub(crate) fn wall_at(now_nanos: u64) -> WallSeconds {
+pub(crate) fn wall_clock_at(now_nanos: u64) -> WallSeconds {
     WallSeconds(saturating_u32(WALL_START_SECONDS + now_nanos / SECOND))
 }

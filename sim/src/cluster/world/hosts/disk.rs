@@ -48,7 +48,7 @@ pub(crate) struct SimDisk {
     pub(super) shape: Shape,
     pub(super) node_faults: Arc<Mutex<NodeFaults>>,
     pub(super) checkers: Arc<Mutex<Checkers>>,
-    pub(super) pending: Vec<PendingOperation>,
+    pub(super) pending_operations: Vec<PendingOperation>,
 }
 
 /// An operation whose completion is delayed.
@@ -59,7 +59,7 @@ pub(super) struct PendingOperation {
 
 impl SimDisk {
     /// Gives half of all processes a dedicated runtime, whose tasks pause while an idle node writes on its own thread.
-    pub(crate) fn choose_runtime(&mut self, pause_gate: &PauseGate) {
+    pub(crate) fn draw_dedicated_runtime(&mut self, pause_gate: &PauseGate) {
         let is_dedicated = self.rng.chance(1, 2);
         self.dedicated_runtime_gate = is_dedicated.then(|| pause_gate.clone());
     }
@@ -72,7 +72,7 @@ impl SimDisk {
             let slow_write_millis_max = self.shape.slow_write;
             micros += self.rng.below(slow_write_millis_max * 1000);
         }
-        if let Some(extra_millis_max) = lock(&self.node_faults).extra_sync_millis_max(self.host) {
+        if let Some(extra_millis_max) = lock(&self.node_faults).slow_sync_millis_max(self.host) {
             micros += self.rng.below(extra_millis_max * 1000);
         }
         Duration::from_micros(micros)
@@ -93,7 +93,7 @@ impl SimDisk {
 
     fn complete_later(&mut self, completion: Completion) {
         let due = Instant::now() + self.random_latency();
-        self.pending.push(PendingOperation { due, completion });
+        self.pending_operations.push(PendingOperation { due, completion });
     }
 }
 
@@ -108,7 +108,7 @@ impl Disk for SimDisk {
     fn submit_while_idle(&mut self, batch: WriteBatch) {
         self.submit(batch);
         let Some(pause_gate) = self.dedicated_runtime_gate.clone() else { return };
-        let Some(submitted_write) = self.pending.last() else { return };
+        let Some(submitted_write) = self.pending_operations.last() else { return };
         let pause_end = (Instant::now() + PAUSE_MAX).min(submitted_write.due);
         tokio::spawn(async move {
             // The tasks that are ready run first.
@@ -126,7 +126,7 @@ impl Disk for SimDisk {
     fn save(&mut self, snapshot: Snapshot) {
         let result = self.with_disk(|disk| {
             disk.save(&snapshot)?;
-            disk.begin_save(&snapshot);
+            disk.track_pending_save(&snapshot);
             Ok(())
         });
         self.complete_later(Completion::Saved(result));
@@ -136,7 +136,7 @@ impl Disk for SimDisk {
     fn build(&mut self, frozen_state: Frozen) {
         let snapshot_bytes = frozen_state.write();
         self.complete_later(Completion::Built(snapshot_bytes));
-        lock(&self.disk).database.settle();
+        lock(&self.disk).database.complete_pending_operations();
     }
 
     fn run(&mut self, job: BackgroundJob) -> PendingInput {
@@ -150,7 +150,7 @@ impl Disk for SimDisk {
                 step_count < step_count_max
             });
             let duration = Duration::from_micros(self.rng.below(SHORT_JOB_MICROS_BOUND));
-            lock(&self.disk).database.settle();
+            lock(&self.disk).database.complete_pending_operations();
             return Box::pin(async move {
                 sleep(duration).await;
                 result
@@ -167,7 +167,7 @@ impl Disk for SimDisk {
     /// Runs a scrub or a repair, without a delay.
     fn upkeep(&mut self, task: Upkeep) -> PendingUpkeep {
         let result = self.with_disk(|disk| {
-            if disk.has_failed() {
+            if disk.has_store_failed() {
                 return UpkeepResult::Declined;
             }
             disk.upkeep(&task).unwrap_or(UpkeepResult::Declined)
@@ -182,8 +182,8 @@ impl Disk for SimDisk {
 
     async fn close(&mut self) {
         self.with_disk(|disk| {
-            disk.settle();
-            if !disk.has_failed() {
+            disk.make_last_write_durable();
+            if !disk.has_store_failed() {
                 // The process ends in any case, so an error changes nothing.
                 let _ = disk.finish();
             }
@@ -192,14 +192,15 @@ impl Disk for SimDisk {
 
     /// Waits for the operation that is due first. A write or a snapshot becomes durable only now.
     async fn completed(&mut self) -> Completion {
-        let earliest_index = (0..self.pending.len()).min_by_key(|index| self.pending[*index].due);
+        let earliest_index =
+            (0..self.pending_operations.len()).min_by_key(|index| self.pending_operations[*index].due);
         // Without a pending operation, this never completes.
         let Some(index) = earliest_index else { return core::future::pending().await };
-        sleep_until(self.pending[index].due).await;
+        sleep_until(self.pending_operations[index].due).await;
         let mut disk = lock(&self.disk);
-        let completion = self.pending.remove(index).completion;
+        let completion = self.pending_operations.remove(index).completion;
         match completion {
-            Completion::Written(..) => disk.settle(),
+            Completion::Written(..) => disk.make_last_write_durable(),
             Completion::Saved(Ok(())) => disk.complete_save(),
             Completion::Read(..) | Completion::Saved(Err(_)) | Completion::Built(_) => {}
         }

@@ -72,7 +72,7 @@ impl NodeFaults {
 
     /// Returns the longest extra time of a sync in milliseconds, if syncs on the host are slow. Each such call counts as
     /// an effect of the fault.
-    pub(crate) fn extra_sync_millis_max(&mut self, host: u64) -> Option<u64> {
+    pub(crate) fn slow_sync_millis_max(&mut self, host: u64) -> Option<u64> {
         let window = self.active_windows.get(&(host, FaultKind::SlowSync))?;
         let Fault::SlowSync { most: extra_millis_max, .. } = window.fault else { return None };
         lock(&self.effects).record(window.id, FaultKind::SlowSync);

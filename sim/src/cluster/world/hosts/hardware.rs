@@ -34,13 +34,13 @@ impl Hardware {
     }
 
     /// Simulates a crash of the kind `cut`: the process loses the disk, and `rng` decides which unsynced writes survive.
-    pub(crate) fn cut(&self, cut: CrashMode, mut rng: Stream) {
-        lock(&self.disk).cut(cut, &mut rng);
+    pub(crate) fn crash(&self, cut: CrashMode, mut rng: Stream) {
+        lock(&self.disk).crash(cut, &mut rng);
     }
 
     /// Like [`cut`](Self::cut), for the log only, so that the process keeps the database.
-    pub(crate) fn cut_log(&self, cut: CrashMode, mut rng: Stream) {
-        lock(&self.disk).cut_log(cut, &mut rng);
+    pub(crate) fn crash_log(&self, cut: CrashMode, mut rng: Stream) {
+        lock(&self.disk).crash_log(cut, &mut rng);
     }
 
     /// Returns the device of the database, and marks it as in use, so that later crashes affect it.
@@ -53,7 +53,7 @@ impl Hardware {
     /// Checks whether a fault explains an error of the database, since [`forget_ended_faults`](Self::forget_ended_faults).
     pub(crate) fn database_may_fail(&self) -> bool {
         let database = &lock(&self.disk).database;
-        database.has_database && database.may_fail
+        database.has_database && database.has_excusing_fault
     }
 
     /// Forgets the faults of the database that have ended.

@@ -33,7 +33,7 @@ pub(crate) struct NetworkState {
     pub(crate) datagrams: DatagramNetwork,
     node_faults: Arc<Mutex<NodeFaults>>,
     /// State of the simulated DNS.
-    pub(crate) names: Arc<Mutex<Names>>,
+    pub(crate) dns: Arc<Mutex<Names>>,
     /// For each node, the time until which its name resolves only to its old IP address.
     old_address_until_millis: Arc<Mutex<SortedMap<u64, u64>>>,
     /// Returns the IP address of a host.
@@ -52,7 +52,7 @@ impl NetworkState {
         NetworkState {
             datagrams,
             node_faults,
-            names: Arc::default(),
+            dns: Arc::default(),
             old_address_until_millis: Arc::default(),
             ip_of_host,
         }
@@ -60,25 +60,25 @@ impl NetworkState {
 
     /// Makes the name of a node resolve only to its old IP address until `until_millis`, if DNS is stale in this run.
     pub(crate) fn keep_old_address_until(&self, node: u64, until_millis: u64) {
-        if lock(&self.names).are_stale {
+        if lock(&self.dns).has_stale_records {
             lock(&self.old_address_until_millis).insert(node, until_millis);
         }
     }
 
     /// Binds a socket on a host, and returns it with the runtime, the resolver and the other services of a QUIC endpoint.
-    pub(crate) fn environment(
+    pub(crate) fn bind_environment(
         &self,
         host: Host,
         port: u16,
         entropy: Seed,
         pause_gate: PauseGate,
     ) -> io::Result<Environment> {
-        self.environment_at(self.datagrams.address_of(host)?, port, entropy, pause_gate)
+        self.bind_environment_at(self.datagrams.address_of(host)?, port, entropy, pause_gate)
     }
 
-    /// Like [`environment`](Self::environment), at any IP address. An address that belongs to no host gets the network
+    /// Like [`bind_environment`](Self::bind_environment), at any IP address. An address that belongs to no host gets the network
     /// faults of the clients.
-    pub(crate) fn environment_at(
+    pub(crate) fn bind_environment_at(
         &self,
         ip: IpAddr,
         port: u16,
@@ -108,7 +108,7 @@ struct SimResolver {
 
 impl Resolver for SimResolver {
     fn resolve(&self, name: &PeerName) -> BoxFuture<io::Result<Vec<SocketAddr>>> {
-        let dns = *lock(&self.network.names);
+        let dns = *lock(&self.network.dns);
         let peer_address = match Address::parse(name) {
             Some(peer_address) if dns.resolves(peer_address) => peer_address,
             Some(_) | None => {
@@ -119,20 +119,20 @@ impl Resolver for SimResolver {
         if peer_address.is_alias() {
             lock(&self.network.node_faults).count_operation_effect(FaultKind::TwoNames);
         }
-        let current_ip = (self.network.ip_of_host)(peer_address.node);
+        let current_ip = (self.network.ip_of_host)(peer_address.host);
         let mut addresses = vec![SocketAddr::new(current_ip, name.port())];
-        if dns.are_stale {
+        if dns.has_stale_records {
             // Stale DNS lists the old address first, and for some time only that one.
             let lacks_current_address = lock(&self.network.old_address_until_millis)
-                .get(&peer_address.node)
+                .get(&peer_address.host)
                 .is_some_and(|until_millis| sim_millis() < *until_millis);
             if lacks_current_address {
                 addresses.clear();
             }
-            addresses.insert(0, SocketAddr::new(old_ip(peer_address.node), name.port()));
+            addresses.insert(0, SocketAddr::new(old_ip(peer_address.host), name.port()));
         }
         Box::pin(async move {
-            if dns.are_slow {
+            if dns.are_lookups_slow {
                 sleep(Duration::from_millis(SLOW_LOOKUP_MS)).await;
             }
             Ok(addresses)

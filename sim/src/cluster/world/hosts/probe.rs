@@ -10,13 +10,13 @@ use rivven_cluster::time::Instant;
 use super::clock::sim_nanos;
 use super::site::Site;
 use crate::cluster::app::{Application, Recorded};
-use crate::cluster::checkers::{Checkers, Describe, Rule};
+use crate::cluster::checkers::{Checkers, DescribeCommand, Rule};
 use crate::kit::faults::FaultKind;
 use crate::kit::report::{NodeView, Picture};
 use crate::kit::trace::Record;
 
 /// The checks that need to know the state machine `M`. By default, there are none.
-pub(crate) trait Inspect<M>: Describe {
+pub(crate) trait StateMachineChecks<M>: DescribeCommand {
     /// Checks a snapshot that `node` saves.
     fn check_saved_snapshot(&self, _checkers: &mut Checkers, _node: u64, _snapshot: &Snapshot) {}
 
@@ -24,13 +24,13 @@ pub(crate) trait Inspect<M>: Describe {
     fn check_applied_state(&self, _checkers: &mut Checkers, _node: u64, _machine: &M) {}
 }
 
-impl<A: Application> Inspect<A::Machine> for A {
+impl<A: Application> StateMachineChecks<A::Machine> for A {
     fn check_saved_snapshot(&self, checkers: &mut Checkers, node: u64, snapshot: &Snapshot) {
         checkers.on_snapshot_save(self, node, snapshot);
     }
 
     fn check_applied_state(&self, checkers: &mut Checkers, node: u64, machine: &A::Machine) {
-        checkers.check_application(self, node, machine);
+        checkers.check_application_invariants(self, node, machine);
     }
 }
 
@@ -43,7 +43,7 @@ pub(crate) struct Probe<A> {
     site: Site,
     app: A,
     /// Number of outputs in the present step of the node.
-    output_count: u64,
+    step_output_count: u64,
     /// Outputs of the first step, or `None` after it. They are held back, because the checkers must first learn of the
     /// commands that the node has applied while it started.
     first_step_outputs: Option<Vec<Output>>,
@@ -51,9 +51,9 @@ pub(crate) struct Probe<A> {
 
 impl<A> Probe<A> {
     pub(crate) fn new(host: u64, node_id: u64, site: Site, app: A) -> Probe<A> {
-        // `draw` updates the picture, which is the HTML timeline of the run.
-        lock(&site.trace).draw(|picture| picture.add_node_start(sim_nanos(), host));
-        Probe { host, node_id, site, app, output_count: 0, first_step_outputs: Some(Vec::new()) }
+        // `update_timeline` updates the picture, which is the HTML timeline of the run.
+        lock(&site.trace).update_timeline(|picture| picture.add_node_start(sim_nanos(), host));
+        Probe { host, node_id, site, app, step_output_count: 0, first_step_outputs: Some(Vec::new()) }
     }
 
     fn record_in_trace(&self, record: &Record<'_>) {
@@ -61,12 +61,12 @@ impl<A> Probe<A> {
     }
 }
 
-impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
+impl<M: StateMachine, A: StateMachineChecks<M>> Observer<Recorded<M>> for Probe<A> {
     fn input(&mut self, now: Instant, input: &Input) {
         self.record_in_trace(&Record::Input { node: self.host, now: now.as_nanos(), input });
         let mut checkers = lock(&self.site.checkers);
         // Retention by age is not checked on these hosts.
-        checkers.set_time_without_ages(sim_nanos());
+        checkers.set_time_except_for_retention(sim_nanos());
         checkers.on_input(self.node_id, input);
         if let Input::WriteFailed { reason, .. } | Input::SnapshotFailed { reason } = input {
             let is_caused_by_fault = lock(&self.site.node_faults).attribute_write_failure(self.host);
@@ -89,7 +89,7 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
 
     fn output(&mut self, _now: Instant, output: &Output) {
         self.record_in_trace(&Record::Output { node: self.host, output });
-        self.output_count += 1;
+        self.step_output_count += 1;
         lock(&self.site.coverage).observe(self.host, output);
         match &mut self.first_step_outputs {
             Some(first_step_outputs) => first_step_outputs.push(output.clone()),
@@ -111,16 +111,16 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
         node.assert_invariants();
         let add_to_picture =
             |picture: &mut Picture| picture.add_node_view(sim_nanos(), self.host, NodeView::from_node(node));
-        lock(&self.site.trace).draw(add_to_picture);
-        let output_count = core::mem::take(&mut self.output_count);
+        lock(&self.site.trace).update_timeline(add_to_picture);
+        let output_count = core::mem::take(&mut self.step_output_count);
         let mut checkers = lock(&self.site.checkers);
-        checkers.set_time_without_ages(sim_nanos());
+        checkers.set_time_except_for_retention(sim_nanos());
 
         // What the state machine has done.
         let executed_commands = node.state_machine().take_executed();
-        checkers.on_execute(&self.app, self.node_id, &executed_commands);
+        checkers.check_executed_commands(&self.app, self.node_id, &executed_commands);
         checkers.record_database_calls(self.node_id, node);
-        checkers.on_restore(self.node_id, node);
+        checkers.record_finished_restore(self.node_id, node);
         if let Some(first_step_outputs) = self.first_step_outputs.take() {
             for output in first_step_outputs {
                 checkers.on_output(self.node_id, &output);
@@ -131,15 +131,15 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
         }
 
         // The state of Raft and of the sessions. `standing` returns the soft state.
-        checkers.on_step(self.node_id, node.standing(), node.indexes());
+        checkers.record_raft_state(self.node_id, node.standing(), node.indexes());
         checkers.on_step_end(self.node_id, node, now);
         checkers.on_sessions_ended(self.node_id, &node.state_machine().take_ended_sessions());
-        checkers.on_drained(self.node_id, output_count, node.standing(), node.indexes());
+        checkers.on_outputs_drained(self.node_id, output_count, node.standing(), node.indexes());
         if let Some(soft_state) = node.standing()
             && node.has_committed_in_its_term()
         {
             // A leader that has committed an entry of its term uses that term as its fencing token.
-            checkers.check_token(self.node_id, soft_state.term);
+            checkers.check_fencing_token(self.node_id, soft_state.term);
         }
 
         // Gossip, partitions and health.
@@ -155,6 +155,6 @@ impl<M: StateMachine, A: Inspect<M>> Observer<Recorded<M>> for Probe<A> {
 
 impl<A> Drop for Probe<A> {
     fn drop(&mut self) {
-        lock(&self.site.trace).draw(|picture| picture.add_node_stop(sim_nanos(), self.host));
+        lock(&self.site.trace).update_timeline(|picture| picture.add_node_stop(sim_nanos(), self.host));
     }
 }

@@ -64,7 +64,7 @@ impl Site {
         trace: Arc<Mutex<Trace>>,
         ip_of_host: fn(u64) -> IpAddr,
     ) -> Site {
-        let network_faults = shape.network(seed.child(NETWORK_SEED_NAME, 0));
+        let network_faults = shape.new_network_faults(seed.child(NETWORK_SEED_NAME, 0));
         let network_faults = Arc::new(Mutex::new(network_faults));
         let node_faults = Arc::default();
         let network = NetworkState::new(
@@ -73,9 +73,9 @@ impl Site {
             Arc::clone(&trace),
             ip_of_host,
         );
-        // `names` is the simulated DNS.
-        lock(&network.names).are_slow = shape.slow_names;
-        lock(&network.names).are_stale = shape.stale_names;
+        // `dns` is the simulated DNS.
+        lock(&network.dns).are_lookups_slow = shape.slow_names;
+        lock(&network.dns).has_stale_records = shape.stale_names;
         let checkers = Arc::new(Mutex::new(checkers));
         let coverage = Arc::default();
         let counts = Arc::default();
@@ -127,7 +127,7 @@ impl Site {
         node_seed: Seed,
     ) -> io::Result<Parts<SimDisk, SkewedClock>> {
         let bind_port =
-            |port, seed| self.network.environment(Host(host), port, seed, hardware.pause_gate.clone());
+            |port, seed| self.network.bind_environment(Host(host), port, seed, hardware.pause_gate.clone());
         let gossip_environment = if config.gossip.is_some() {
             Some(bind_port(GOSSIP_PORT, node_seed.child("gossip endpoint", 0))?)
         } else {
@@ -137,14 +137,20 @@ impl Site {
         Ok(Parts {
             gossip: gossip_environment,
             seams: main_environment,
-            storage: self.disk(host, hardware, config, node_seed),
+            storage: self.disk_handle(host, hardware, config, node_seed),
             durable,
             clock: hardware.clock.clone(),
         })
     }
 
     /// Creates the handle through which a new process uses the disk of its host.
-    pub(crate) fn disk(&self, host: u64, hardware: &Hardware, config: &Config, node_seed: Seed) -> SimDisk {
+    pub(crate) fn disk_handle(
+        &self,
+        host: u64,
+        hardware: &Hardware,
+        config: &Config,
+        node_seed: Seed,
+    ) -> SimDisk {
         SimDisk {
             host,
             node: config.id.value(),
@@ -154,12 +160,12 @@ impl Site {
             shape: self.shape.clone(),
             node_faults: Arc::clone(&self.node_faults),
             checkers: Arc::clone(&self.checkers),
-            pending: Vec::new(),
+            pending_operations: Vec::new(),
         }
     }
 
     /// Returns a function that binds a socket for each client in the process of a node.
-    pub(crate) fn client_sockets(
+    pub(crate) fn client_socket_binder(
         &self,
         host: u64,
         hardware: &Hardware,
@@ -170,7 +176,7 @@ impl Site {
         let socket_count = AtomicU64::new(0);
         move |bind_address| {
             let socket_seed = seed.child("client", socket_count.fetch_add(1, Ordering::Relaxed));
-            network.environment(Host(host), bind_address.port(), socket_seed, pause_gate.clone())
+            network.bind_environment(Host(host), bind_address.port(), socket_seed, pause_gate.clone())
         }
     }
 }

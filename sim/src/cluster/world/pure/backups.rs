@@ -17,7 +17,7 @@ use crate::cluster::observe::coverage::Mark;
 use crate::cluster::storage::folder::SimFolder;
 use crate::cluster::world::decay::{SALT, SEGMENT_BYTES, open_from_checkpoint};
 use crate::cluster::world::disk::DatabaseDisk;
-use crate::cluster::world::hosts::clock::wall_at;
+use crate::cluster::world::hosts::clock::wall_clock_at;
 
 impl<A: Application> World<A> {
     /// Restores the `file` of an online backup, whose command returned `report`, and passes the result to the checkers.
@@ -43,7 +43,7 @@ impl<A: Application> World<A> {
 
         // The restore command.
         let mut machine = Recorded::new(database_disk.open(&self.app, latest_release)?, records_commands);
-        let backup = Backup::open(file, owner)?.at(wall_at(self.now)).for_machine(&mut machine)?;
+        let backup = Backup::open(file, owner)?.at(wall_clock_at(self.now)).for_machine(&mut machine)?;
         let last_index = backup.restore_to(&folder.attach(), open_store)?.last;
         drop(machine);
 

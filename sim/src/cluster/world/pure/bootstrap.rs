@@ -67,14 +67,14 @@ impl<A: Application> World<A> {
     /// Checks that a wiped member that had the founding record has not formed a second cluster. Ends the run if the wipe has
     /// cost the first cluster its quorum.
     pub(super) fn check_after_initial_member_wipe(&mut self, node: u64, window: &Window) {
-        let was_wiped = self.effects.had_effect(window.id);
+        let was_wiped = self.fault_effects.had_effect(window.id);
         if !self.scenario.shape.has_founding_record || !was_wiped {
             return;
         }
         self.checkers.check_no_second_bootstrap(node);
         if !self.has_quorum_without(node) && !self.checkers.has_committed_since_wipe() {
-            self.checkers.exempt(Exemption::QuorumWiped);
-            self.is_over = true;
+            self.checkers.record_exemption(Exemption::QuorumWiped);
+            self.is_run_over = true;
         }
     }
 }

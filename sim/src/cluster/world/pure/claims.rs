@@ -14,7 +14,7 @@ use rivven_cluster::partition::replicas::io::{Answer, Consume, PartitionRequest,
 use rivven_cluster::sorted_map::SortedMap;
 
 use crate::cluster::checkers::ClientResponse;
-use crate::cluster::observe::questions::{answers, questions};
+use crate::cluster::observe::questions::{partition_requests_in, partition_responses_in};
 
 /// What the answer to a question claims about committed records.
 enum Claim {
@@ -27,17 +27,17 @@ enum Claim {
         request_epoch: Option<LeaderEpoch>,
     },
     /// The partition ends at the high watermark in the answer. `request_epoch` is as for `Records`.
-    End { request_epoch: Option<LeaderEpoch> },
+    EndOffset { request_epoch: Option<LeaderEpoch> },
     /// The records before the start offset in the answer are deleted.
     Deleted,
 }
 
 /// The claims of the questions that one process has not answered yet.
 #[derive(Default)]
-pub(super) struct Claims {
+pub(super) struct PartitionRequestTracker {
     /// The session of each request. A request outside of a session uses its own ID as the session.
-    sessions: SortedMap<RequestId, u64>,
-    pending: SortedMap<QuestionId, PendingClaim>,
+    session_ids: SortedMap<RequestId, u64>,
+    pending_claims: SortedMap<QuestionId, PendingClaim>,
 }
 
 /// The claim of an unanswered question, and the partition that it is about.
@@ -53,7 +53,7 @@ struct QuestionId {
     tag: u64,
 }
 
-impl Claims {
+impl PartitionRequestTracker {
     /// Records the questions of a request. `epoch_if_leader` returns the epoch in which this process leads a partition.
     pub(super) fn record_request(
         &mut self,
@@ -69,23 +69,23 @@ impl Claims {
             Some(exchange) => exchange.session,
             None => request_id.value(),
         };
-        self.sessions.insert(request_id, session);
-        for (tag, partition, question) in questions(request) {
+        self.session_ids.insert(request_id, session);
+        for (tag, partition, question) in partition_requests_in(request) {
             let is_single_question = matches!(request, Request::Ask { .. });
             let request_epoch = if is_single_question { None } else { epoch_if_leader(partition) };
             if let Some(claim) = Claim::for_question(&question, request_epoch) {
-                self.pending.insert(QuestionId { session, tag }, PendingClaim { partition, claim });
+                self.pending_claims.insert(QuestionId { session, tag }, PendingClaim { partition, claim });
             }
         }
     }
 
     /// Removes the claims that a reply answers, and returns what the client learns from it.
     pub(super) fn take_responses(&mut self, request_id: RequestId, reply: &Reply) -> Vec<ClientResponse> {
-        let Some(session) = self.sessions.remove(&request_id) else { return Vec::new() };
+        let Some(session) = self.session_ids.remove(&request_id) else { return Vec::new() };
         let mut responses = Vec::new();
-        for (tag, answer) in answers(reply) {
+        for (tag, answer) in partition_responses_in(reply) {
             // A question that has failed has no answer, but its claim is removed, too.
-            let pending_claim = self.pending.remove(&QuestionId { session, tag });
+            let pending_claim = self.pending_claims.remove(&QuestionId { session, tag });
             if let Some(PendingClaim { partition, claim }) = pending_claim
                 && let Some(answer) = answer
                 && let Some(response) = claim.into_response(partition, answer)
@@ -112,7 +112,7 @@ impl Claim {
         match question.plain() {
             PartitionRequest::Produce(Produce { acks: Acks::All, stamp, .. }) => stamp.map(Claim::Committed),
             PartitionRequest::Consume(consume) => Some(Claim::Records { consume, request_epoch }),
-            PartitionRequest::Offsets => Some(Claim::End { request_epoch }),
+            PartitionRequest::Offsets => Some(Claim::EndOffset { request_epoch }),
             PartitionRequest::Produce(_) => None,
         }
     }
@@ -132,7 +132,7 @@ impl Claim {
                 let shows_end = !may_be_from_follower && consume.from >= end;
                 shows_end.then_some(ClientResponse::End { partition, end, request_epoch })
             }
-            (Claim::End { request_epoch }, Answer::Offsets { high_watermark: end, .. }) => {
+            (Claim::EndOffset { request_epoch }, Answer::Offsets { high_watermark: end, .. }) => {
                 Some(ClientResponse::End { partition, end, request_epoch })
             }
             (Claim::Deleted, Answer::Offsets { start, .. }) => {

@@ -27,7 +27,7 @@ const ABANDONED_REQUEST_NUMBER: u64 = 0;
 impl<A: Application> World<A> {
     pub(super) fn add_client(&mut self, client_number: u64) {
         let node_count = self.scenario.shape.nodes;
-        let name_of = |node| Names::default().advertised_by(node).name();
+        let name_of = |node| Names::default().address_advertised_by(node).to_peer_name();
         // Each client lists the nodes, which are numbered from 1, in another rotation.
         let node_order = (0..node_count).map(|position| (client_number + position) % node_count + 1);
         let mut nodes = Nodes::new(node_order.map(name_of).collect());
@@ -107,7 +107,7 @@ impl<A: Application> World<A> {
             return;
         }
         // Add the outcome to the HTML timeline.
-        self.trace.draw(|picture| {
+        self.trace.update_timeline(|picture| {
             picture.add_client_result(self.now, attempt.timeline_lane(), attempt.timeline_id(), &outcome)
         });
         if client_number >= FIRST_PROGRAM_CLIENT {
@@ -144,7 +144,7 @@ impl<A: Application> World<A> {
                     {
                         self.maybe_duplicate_later(attempt, request);
                     }
-                    self.on_call_done(client_index, request_number, result);
+                    self.on_worker_request_done(client_index, request_number, result);
                     worker_wakes_at = self.maybe_pause_and_run_worker(client_index);
                 }
             }
@@ -174,7 +174,7 @@ impl<A: Application> World<A> {
             reachable!(self.coverage, SentAgain);
         }
         let now = self.client_time();
-        let node = Address::of(to).node;
+        let node = Address::of(to).host;
         let client = &mut self.clients[client_index];
         let verdict = client.attempt_checker.on_send(now, (request_number, attempt_number), to, &request);
         self.checkers.record_verdict(verdict);

@@ -17,7 +17,7 @@ use super::{World, fault_stream_key, index_of};
 use crate::cluster::app::{Application, Call, Ticket};
 use crate::cluster::checkers::{Exemption, Rule};
 use crate::cluster::faults::damaged_nodes;
-use crate::cluster::workload::default_app::RESERVE_BYTES;
+use crate::cluster::workload::default_app::FREE_BYTES_MIN;
 use crate::cluster::world::disk::{DatabaseDisk, DatabaseImage};
 use crate::kit::faults::{FaultKind, Substitute, Window};
 use crate::kit::runtime::MILLISECOND;
@@ -47,12 +47,12 @@ impl<A: Application> World<A> {
         };
         self.kill_process(node);
         let database = &mut self.host(node).disk.database;
-        database.replace(image);
+        database.replace_contents(image);
         if substitute == Substitute::Foreign {
             database.may_be_foreign = true;
         }
-        self.checkers.on_database_replaced(self.roster.id(node));
-        self.effects.record(fault_window.id, FaultKind::WrongDatabase);
+        self.checkers.on_database_replaced(self.roster.node_id_on(node));
+        self.fault_effects.record(fault_window.id, FaultKind::WrongDatabase);
         self.start_soon(node);
     }
 
@@ -67,22 +67,23 @@ impl<A: Application> World<A> {
         // The state may rightly be lost: a node without space for two states deletes the old one, and faults damage disks.
         let may_fill_disk = self.app.fills_disks();
         if may_fill_disk || !damaged_nodes(&self.scenario.faults).is_empty() {
-            self.checkers.exempt(Exemption::UncheckedCopy);
+            self.checkers.record_exemption(Exemption::UncheckedCopy);
             return;
         }
         let mut database_copy = DatabaseDisk::default();
-        database_copy.replace(database.image());
+        database_copy.replace_contents(database.image());
         if let Ok(mut state_machine) = database_copy.open(&self.app, app_release)
             && let Err(BackupError::Database(error)) = verify_database(durable, &mut state_machine)
         {
-            let description = format!("node {} could not continue alone: {error}", self.roster.id(node));
+            let description =
+                format!("node {} could not continue alone: {error}", self.roster.node_id_on(node));
             self.checkers.record_violation(Rule::Database, description);
         }
     }
 
     /// Handles a leader that has no quorum until followers have fetched its large state: enlarges the disks on
     /// which the state does not fit, and records the progress of the transfer on a slow link.
-    pub(super) fn handle_awaited_state_transfer(&mut self) {
+    pub(super) fn handle_quorum_awaiting_state(&mut self) {
         let Some(disk_settings) = self.scenario.shape.on_disk else { return };
         let clients_fill_disks = disk_settings.fills;
         if !clients_fill_disks {
@@ -121,7 +122,7 @@ impl<A: Application> World<A> {
                 let database = &mut self.hosts[host_index].disk.database;
                 database.enlarged_capacity = Some(enlarged_capacity);
                 database.device.set_capacity(enlarged_capacity);
-                self.checkers.exempt(Exemption::SpaceAdded);
+                self.checkers.record_exemption(Exemption::SpaceAdded);
             }
         }
         let is_bandwidth_limited = self.scenario.shape.link_kbits > 0;
@@ -147,7 +148,7 @@ impl<A: Application> World<A> {
         let reserve_bytes = reserve_file.and_then(|file| file.length()).unwrap_or(0);
         let growth_bytes = new_row_bytes.saturating_sub(old_row_bytes);
         // The margin allows for the imprecision of the estimate.
-        let margin_bytes = RESERVE_BYTES / 4;
+        let margin_bytes = FREE_BYTES_MIN / 4;
         Some(new_row_bytes + growth_bytes + overhead_bytes + reserve_bytes + margin_bytes)
     }
 
@@ -183,7 +184,7 @@ impl<A: Application> World<A> {
             }
         }
         drop(state_machine);
-        disk.settle();
+        disk.complete_pending_operations();
         disk.image()
     }
 
@@ -193,11 +194,13 @@ impl<A: Application> World<A> {
         let database = &self.host(node).disk.database;
         let is_foreign_database_error = error.contains("another cluster");
         if database.may_be_foreign && is_foreign_database_error {
-            self.host(node).disk.database.replace(DatabaseImage::default());
-            self.checkers.on_database_replaced(self.roster.id(node));
-        } else if !database.may_fail {
-            let description =
-                format!("node {} cannot use its database, on a sound disk: {error}", self.roster.id(node));
+            self.host(node).disk.database.replace_contents(DatabaseImage::default());
+            self.checkers.on_database_replaced(self.roster.node_id_on(node));
+        } else if !database.has_excusing_fault {
+            let description = format!(
+                "node {} cannot use its database, on a sound disk: {error}",
+                self.roster.node_id_on(node)
+            );
             self.checkers.record_violation(Rule::Database, description);
         }
     }

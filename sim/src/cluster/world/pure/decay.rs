@@ -83,8 +83,8 @@ impl<A: Application> World<A> {
         if !did_damage {
             return;
         }
-        self.effects.record(fault_id, FaultKind::Decay);
-        self.checkers.on_records_corrupted(self.roster.id(host_number));
+        self.fault_effects.record(fault_id, FaultKind::Decay);
+        self.checkers.on_records_corrupted(self.roster.node_id_on(host_number));
         if should_restart {
             self.kill_process(host_number);
             if damage.loses_checkpoint() {
@@ -96,15 +96,15 @@ impl<A: Application> World<A> {
     }
 
     /// Damages the snapshots of all nodes once, after the workload has ended, when no compaction replaces them any more.
-    pub(super) fn decay_after_workload(&mut self) {
+    pub(super) fn damage_snapshots_after_workload(&mut self) {
         let Some(decay_window) = self.scenario.faults.iter().find(|window| window.fault == Fault::Decay)
         else {
             return;
         };
         let fault_id = decay_window.id;
         for host_number in 1..=self.scenario.shape.nodes {
-            if !self.host(host_number).has_decayed_after_workload {
-                self.host(host_number).has_decayed_after_workload = true;
+            if !self.host(host_number).was_final_decay_attempted {
+                self.host(host_number).was_final_decay_attempted = true;
                 self.damage_snapshot(host_number, fault_id);
             }
         }
@@ -118,8 +118,8 @@ impl<A: Application> World<A> {
         }
         let did_damage = self.host(host_number).disk.damage_snapshot(random_offset);
         if did_damage {
-            self.effects.record(fault_id, FaultKind::Decay);
-            self.checkers.on_records_corrupted(self.roster.id(host_number));
+            self.fault_effects.record(fault_id, FaultKind::Decay);
+            self.checkers.on_records_corrupted(self.roster.node_id_on(host_number));
         }
     }
 
@@ -186,9 +186,9 @@ impl<A: Application> World<A> {
         }
         let owner = store_owner(self.configured_id(host_number));
         self.host(host_number).disk.record_upkeep(&owner, task, result);
-        for repair_task in self.repairs_of_lost_batches(host_number) {
+        for repair_task in self.undo_tasks_for_unrepairable_batches(host_number) {
             let disk = &mut self.host(host_number).disk;
-            let repair_result = disk.undo_decay(&repair_task);
+            let repair_result = disk.repair_out_of_band(&repair_task);
             disk.record_upkeep(&owner, &repair_task, &repair_result);
         }
     }
@@ -196,7 +196,7 @@ impl<A: Application> World<A> {
     /// Returns the tasks that undo the decay of batches which no host has intact any more.
     ///
     /// The fault leaves a copy of each batch, but the operator may then reduce a partition to its damaged replicas.
-    fn repairs_of_lost_batches(&self, host_number: u64) -> Vec<Upkeep> {
+    fn undo_tasks_for_unrepairable_batches(&self, host_number: u64) -> Vec<Upkeep> {
         let Some(inventory) = self.hosts[index_of(host_number)].disk.inventory() else { return Vec::new() };
         if !inventory.has_decayed() {
             return Vec::new();
@@ -208,7 +208,7 @@ impl<A: Application> World<A> {
             .flat_map(Inventory::intact_batches)
             .collect();
         let mut repair_tasks = Vec::new();
-        for batch in inventory.lost_batches() {
+        for batch in inventory.unrepaired_batches() {
             if !intact_batches.contains(&batch)
                 && let Some(original) = inventory.original_batches.get(&batch)
             {
@@ -224,7 +224,7 @@ impl<A: Application> World<A> {
     pub(super) fn describe_unrepaired_store(&self, node_ids: &BTreeSet<u64>) -> Option<String> {
         let mut inventories = Vec::new();
         for (host_number, host) in (1..).zip(&self.hosts) {
-            let node_id = self.roster.id(host_number);
+            let node_id = self.roster.node_id_on(host_number);
             if !node_ids.contains(&node_id) {
                 continue;
             }
@@ -244,9 +244,11 @@ impl<A: Application> World<A> {
             }
             let intact_batches: BTreeSet<_> =
                 inventories.iter().flat_map(|(_, other)| other.intact_batches()).collect();
-            if inventory.lost_batches().all(|batch| intact_batches.contains(&batch)) {
-                let lost_batches: Vec<_> =
-                    inventory.lost_batches().map(|batch| (batch.partition, batch.first_offset)).collect();
+            if inventory.unrepaired_batches().all(|batch| intact_batches.contains(&batch)) {
+                let lost_batches: Vec<_> = inventory
+                    .unrepaired_batches()
+                    .map(|batch| (batch.partition, batch.first_offset))
+                    .collect();
                 return Some(format!(
                     "the store of node {node_id} is still damaged, and has lost {lost_batches:?}"
                 ));

@@ -50,16 +50,16 @@ impl<A: Application> World<A> {
         match observed_output {
             Some(Output::Write(batch)) => self.begin_write(node, &batch, Some(task)),
             Some(Output::SaveSnapshot(snapshot)) => {
-                self.begin_snapshot_save(node, &snapshot, |world| world.run_task(node, task))
+                self.begin_snapshot_save(node, &snapshot, |world| world.run_non_write_task(node, task))
             }
             // Any other output is a read. It runs later in one of four cases, so that other tasks overtake it.
             Some(_) if self.choices.stream(Draw::Disk, node).chance(1, 4) => {
                 let is_snapshot = false;
-                let at = self.now + self.random_disk_delay(node, is_snapshot);
+                let at = self.now + self.random_disk_delay_nanos(node, is_snapshot);
                 self.queue.push(at, Event::DelayedRead { node, process_number, task });
             }
             Some(_) => {
-                let result = self.run_task(node, task);
+                let result = self.run_non_write_task(node, task);
                 self.deliver_after_disk_delay(node, result);
             }
             None => self.run_maintenance(node, task),
@@ -70,7 +70,7 @@ impl<A: Application> World<A> {
     /// maintenance takes no time.
     fn run_maintenance(&mut self, node: u64, task: StoreTask) {
         let process_number = self.host(node).last_process_number;
-        let task_result = self.run_task(node, task);
+        let task_result = self.run_non_write_task(node, task);
         let Some((upkeep, upkeep_result)) = self.host(node).disk.take_upkeep() else {
             return self.deliver_maintenance_result(node, task_result);
         };
@@ -108,12 +108,12 @@ impl<A: Application> World<A> {
     }
 
     /// Runs a task other than a write.
-    pub(super) fn run_task(&mut self, node: u64, task: StoreTask) -> NodeInput {
+    pub(super) fn run_non_write_task(&mut self, node: u64, task: StoreTask) -> NodeInput {
         let faults_before = self.accumulate_write_faults(node);
         if self.host(node).node().is_some_and(Node::accepts_only_deletions) {
             reachable!(self.coverage, OnlyDeletions);
         }
-        let result = self.host(node).disk.run(task);
+        let result = self.host(node).disk.run_non_write_task(task);
         if let Some(Input::WriteFailed { reason, .. }) = result.observed() {
             self.attribute_write_failure(node, faults_before, reason);
         }
@@ -143,7 +143,7 @@ impl<A: Application> World<A> {
         } else if let Some(process) = &mut host.process {
             process.is_old_release_writing = true;
         }
-        self.detect_misdirection(node, faults_before);
+        self.detect_misdirected_write(node, faults_before);
         self.queue.push(completes_at, Event::WriteDone { node, process_number, id: write_id });
         let host = &self.hosts[index_of(node)];
         let Some(fault_index) = host.pending_crash_fault_index else { return };
@@ -176,7 +176,7 @@ impl<A: Application> World<A> {
                 fault_stream_key(fault_id),
                 extra_millis_max * MICROS_PER_MILLI,
             );
-            self.effects.record(fault_id, FaultKind::SlowSync);
+            self.fault_effects.record(fault_id, FaultKind::SlowSync);
         }
         micros
     }
@@ -198,18 +198,18 @@ impl<A: Application> World<A> {
         // The rules name the application of a cluster. Until a node has them, it cannot detect that it runs the wrong program.
         let lacks_rules =
             || ClusterState::restore(&snapshot.state).is_ok_and(|(state, _)| state.rules().is_none());
-        if self.host(node).has_wrong_program && lacks_rules() {
+        if self.host(node).has_wrong_binary && lacks_rules() {
             self.checkers.stop_checking(Exemption::WrongProgramSnapshot);
         }
-        self.checkers.on_snapshot_save(&self.app, self.roster.id(node), snapshot);
+        self.checkers.on_snapshot_save(&self.app, self.roster.node_id_on(node), snapshot);
         // A write in progress may have failed already. After that, every further operation fails.
         let faults_before = self.accumulate_write_faults(node);
         let result = run_save(self);
-        self.detect_misdirection(node, faults_before);
+        self.detect_misdirected_write(node, faults_before);
         if let Some(Input::SnapshotFailed { reason }) = result.observed() {
             self.attribute_write_failure(node, faults_before, reason);
         } else if result.observed() == Some(&Input::SnapshotSaved) {
-            self.host(node).disk.begin_save(snapshot);
+            self.host(node).disk.track_pending_save(snapshot);
         }
         self.deliver_after_disk_delay(node, result);
     }
@@ -229,14 +229,15 @@ impl<A: Application> World<A> {
     /// Delivers an input after the duration of a disk operation.
     pub(super) fn deliver_after_disk_delay(&mut self, node: u64, input: impl Into<DriverInput>) {
         let input = input.into();
-        let is_snapshot = matches!(input.observed(), Some(Input::SnapshotBuilt(_) | Input::SnapshotSaved));
-        let at = self.now + self.random_disk_delay(node, is_snapshot);
+        let is_snapshot =
+            matches!(input.observed_input(), Some(Input::SnapshotBuilt(_) | Input::SnapshotSaved));
+        let at = self.now + self.random_disk_delay_nanos(node, is_snapshot);
         let process_number = self.host(node).last_process_number;
         self.queue.push(at, Event::Input { node, process_number, input });
     }
 
     /// Draws the duration of an operation other than a write.
-    fn random_disk_delay(&mut self, node: u64, is_snapshot: bool) -> u64 {
+    fn random_disk_delay_nanos(&mut self, node: u64, is_snapshot: bool) -> u64 {
         let (micros_min, micros_max) = self.scenario.shape.write_micros;
         let stream = self.choices.stream(Draw::SnapshotOrRead, node);
         let mut micros = stream.between(micros_min, micros_max);
@@ -261,34 +262,34 @@ impl<A: Application> World<A> {
         let is_slow = stream.chance(1, 4) && may_be_slow;
         let millis_max = if is_slow { SLOW_JOB_MILLIS_MAX } else { JOB_MILLIS_MAX };
         let delay_nanos = stream.below(millis_max) * MILLISECOND;
-        self.phases.record_delayed_result(shape, now_millis, (self.now + delay_nanos) / MILLISECOND);
+        self.phases.record_delayed_job_result(shape, now_millis, (self.now + delay_nanos) / MILLISECOND);
         let process_number = self.host(node).last_process_number;
         self.queue.push(self.now + delay_nanos, Event::Input { node, process_number, input: result.into() });
     }
 
     /// Delivers a queued input. If it reports work on a disk, that work completes first.
-    pub(super) fn on_input(&mut self, node: u64, input: DriverInput) {
-        if input.observed() == Some(&Input::SnapshotSaved) {
+    pub(super) fn deliver_queued_input(&mut self, node: u64, input: DriverInput) {
+        if input.observed_input() == Some(&Input::SnapshotSaved) {
             self.host(node).disk.complete_save();
         }
         // `Input` has no variant for the results of most jobs, so they are encoded as `QueryStale` requests.
         let is_job_result = matches!(
-            input.observed(),
+            input.observed_input(),
             Some(Input::SnapshotBuilt(_) | Input::Request { request: Request::QueryStale { .. }, .. })
         );
         if is_job_result {
             // Complete the writes that the job has made to the database.
-            self.host(node).disk.database.settle();
+            self.host(node).disk.database.complete_pending_operations();
         }
-        self.deliver(node, input);
+        self.deliver_input(node, input);
     }
 
     /// Records a misdirected write, if the disk has had one since it had `faults_before`. Such a write clears the fault.
-    pub(super) fn detect_misdirection(&mut self, node: u64, faults_before: DiskFaults) {
+    pub(super) fn detect_misdirected_write(&mut self, node: u64, faults_before: DiskFaults) {
         let faults_after = self.host(node).disk.disk_faults();
         if faults_before.misdirects_by.is_some() && faults_after.misdirects_by.is_none() {
-            self.checkers.mark_damaged(self.roster.id(node));
-            self.count_effect(node, FaultKind::Misdirection);
+            self.checkers.mark_damaged(self.roster.node_id_on(node));
+            self.record_effect(node, FaultKind::Misdirection);
         }
     }
 
@@ -303,11 +304,11 @@ impl<A: Application> World<A> {
             // A node of an earlier release has submitted no task, and its writes always succeed.
             None => DriverInput::Plain(Input::Written(write_id)),
         };
-        self.detect_misdirection(node, faults_before);
-        if let Some(Input::WriteFailed { reason, .. }) = result.observed() {
+        self.detect_misdirected_write(node, faults_before);
+        if let Some(Input::WriteFailed { reason, .. }) = result.observed_input() {
             self.attribute_write_failure(node, faults_before, reason);
         }
-        self.deliver(node, result);
+        self.deliver_input(node, result);
     }
 
     /// Passes the size of each node's directory of log segments to the checkers.
@@ -320,7 +321,7 @@ impl<A: Application> World<A> {
             return;
         }
         for node in 1..=shape.nodes {
-            let node_id = self.roster.id(node);
+            let node_id = self.roster.node_id_on(node);
             let host = &mut self.hosts[index_of(node)];
             if host.node().is_none() || host.disk.is_writing() {
                 continue;
@@ -355,15 +356,15 @@ impl<A: Application> World<A> {
         }
         self.host(node).has_write_failed = true;
         if faults_before.is_full {
-            self.count_effect(node, FaultKind::FullDisk);
+            self.record_effect(node, FaultKind::FullDisk);
         } else if faults_before.is_unreadable {
-            self.count_effect(node, FaultKind::ReadErrors);
+            self.record_effect(node, FaultKind::ReadErrors);
         } else if faults_before.fails_next_sync {
             self.host(node).may_have_unsynced_data = true;
-            self.count_effect(node, FaultKind::FailedSync);
+            self.record_effect(node, FaultKind::FailedSync);
         } else if self.host(node).disk.has_run_out_of_space() {
-            self.count_effect(node, FaultKind::DiskFills);
-        } else if !self.checkers.is_damaged(self.roster.id(node)) {
+            self.record_effect(node, FaultKind::DiskFills);
+        } else if !self.checkers.is_damaged(self.roster.node_id_on(node)) {
             let description = format!("node {node} halts: a write failed on a sound disk: {reason}");
             self.checkers.record_violation(Rule::Invariant, description);
         }

@@ -2,7 +2,7 @@
 //!
 //! `node` is the number of a host. It differs from the node ID, which the roster has, once a new node has joined on that host.
 //!
-//! A [`Window`] is a fault with its start and end in milliseconds, whereas the world's clock counts nanoseconds. `self.effects`
+//! A [`Window`] is a fault with its start and end in milliseconds, whereas the world's clock counts nanoseconds. `self.fault_effects`
 //! counts how often each fault has had an effect, such as pausing a process that was running.
 
 use super::armed_fault::ArmedFault;
@@ -21,7 +21,7 @@ use crate::kit::runtime::{MICROSECOND, MILLISECOND};
 use crate::kit::trace::Record;
 
 /// Longest time that a power loss or a restart waits for the next write, in nanoseconds.
-const WRITE_WAIT_MAX: u64 = 200 * MILLISECOND;
+const WRITE_WAIT_MAX_NS: u64 = 200 * MILLISECOND;
 
 /// Largest number of blocks by which a misdirected write misses its place.
 const MISDIRECTION_BLOCKS_MAX: u64 = 64;
@@ -65,7 +65,7 @@ impl<A: Application> World<A> {
             Fault::Restart { node } if window.id.is_multiple_of(2) => {
                 self.crash_at_next_write(*node, fault_index)
             }
-            Fault::Restart { node } => self.take_down(*node, window),
+            Fault::Restart { node } => self.kill_for_restart(*node, window),
             Fault::WrongProgram { node } => self.restart_with_wrong_program(*node),
             Fault::Divergence { node } => {
                 // A silent command changes the state without changing any result.
@@ -82,20 +82,20 @@ impl<A: Application> World<A> {
             Fault::BitRot { node } => self.inject_bit_rot(*node, window),
             Fault::Pause { node } => {
                 if self.host(*node).process.is_some() {
-                    self.effects.record(window.id, FaultKind::Pause);
+                    self.fault_effects.record(window.id, FaultKind::Pause);
                 }
                 let host = self.host(*node);
                 host.is_paused = true;
                 host.start_deferring_events();
             }
             Fault::WallClock { node, ahead: error_seconds } => {
-                self.set_wall_clock(*node, *error_seconds, window.id)
+                self.set_wall_clock_error(*node, *error_seconds, window.id)
             }
             Fault::ClockJump { node, ahead: jump_millis } => {
                 self.checkers.on_monotonic_clock_fault();
                 self.host(*node).clock.jump(now, jump_millis * MILLISECOND);
                 if let Some(process_number) = self.host(*node).process_number() {
-                    self.effects.record(window.id, FaultKind::ClockJump);
+                    self.fault_effects.record(window.id, FaultKind::ClockJump);
                     // The jump may have made timers due.
                     self.dispatch(Event::Timer { node: *node, process_number });
                 }
@@ -130,17 +130,17 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Lets a fault end the process of a node during its next write, or after [`WRITE_WAIT_MAX`] without one.
+    /// Lets a fault end the process of a node during its next write, or after [`WRITE_WAIT_MAX_NS`] without one.
     fn crash_at_next_write(&mut self, node: u64, fault_index: usize) {
         self.host(node).pending_crash_fault_index = Some(fault_index);
-        self.queue.push(self.now + WRITE_WAIT_MAX, Event::Crash { fault_index });
+        self.queue.push(self.now + WRITE_WAIT_MAX_NS, Event::Crash { fault_index });
     }
 
     fn wipe_disk(&mut self, node: u64, window: &Window) {
         self.kill_and_keep_down(node);
         let had_data = self.host(node).disk.wipe();
         if had_data {
-            self.effects.record(window.id, FaultKind::DiskWiped);
+            self.fault_effects.record(window.id, FaultKind::DiskWiped);
         }
         self.checkers.on_disk_wiped(node);
     }
@@ -149,7 +149,7 @@ impl<A: Application> World<A> {
     fn limit_disk_space(&mut self, node: u64, window: &Window) {
         let free_bytes = self.choices.draw_below(Draw::Fault, window.id, 2 * SEGMENT_BYTES);
         self.host(node).disk.limit_free_space(Some(free_bytes));
-        self.checkers.on_out_of_space(self.roster.id(node));
+        self.checkers.on_out_of_space(self.roster.node_id_on(node));
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "`network_faults` has those of the network")]
@@ -168,10 +168,10 @@ impl<A: Application> World<A> {
                 host.is_kept_down = false;
                 self.start_process(*node);
             }
-            Fault::WrongProgram { node } if self.host(*node).has_wrong_program => {
+            Fault::WrongProgram { node } if self.host(*node).has_wrong_binary => {
                 self.kill_process(*node);
                 let host = self.host(*node);
-                host.has_wrong_program = false;
+                host.has_wrong_binary = false;
                 host.is_kept_down = false;
                 self.start_process(*node);
             }
@@ -179,23 +179,23 @@ impl<A: Application> World<A> {
                 let Some(running_node) = self.host(*node).node() else { return };
                 let divergence_count = running_node.state_machine().end_divergence();
                 if divergence_count > 0 {
-                    self.effects.record(window.id, FaultKind::Divergence);
-                    self.checkers.check_divergence_reported(self.roster.id(*node));
+                    self.fault_effects.record(window.id, FaultKind::Divergence);
+                    self.checkers.check_divergence_reported(self.roster.node_id_on(*node));
                 }
             }
             Fault::DiskFills { node } => {
                 if self.host(*node).disk.has_run_out_of_space() {
-                    self.effects.record(window.id, FaultKind::DiskFills);
+                    self.fault_effects.record(window.id, FaultKind::DiskFills);
                 }
                 self.host(*node).disk.limit_free_space(None);
             }
             Fault::Pause { node } => {
                 self.host(*node).is_paused = false;
-                self.resume(*node);
+                self.deliver_deferred_events(*node);
             }
             Fault::WallClock { node, .. } => {
                 let error_seconds = 0;
-                self.set_wall_clock(*node, error_seconds, window.id);
+                self.set_wall_clock_error(*node, error_seconds, window.id);
             }
             Fault::ClockDrift { node, .. } => {
                 let drift_ppm = 0;
@@ -212,7 +212,7 @@ impl<A: Application> World<A> {
             }
             Fault::Misdirection { node } => {
                 self.host(*node).disk.change_faults(|faults| faults.misdirects_by = None);
-                let has_misdirected_write = self.effects.had_effect(window.id);
+                let has_misdirected_write = self.fault_effects.had_effect(window.id);
                 if has_misdirected_write {
                     // The node finds the misdirected write only when it reads its disk again, so restart it.
                     self.restart_process(*node);
@@ -225,13 +225,13 @@ impl<A: Application> World<A> {
     }
 
     /// Counts an effect of the latest fault of this kind at a node.
-    pub(super) fn count_effect(&mut self, node: u64, kind: FaultKind) {
+    pub(super) fn record_effect(&mut self, node: u64, kind: FaultKind) {
         let now_millis = self.now / MILLISECOND;
         let latest_window = self.scenario.faults.iter().rfind(|window| {
             window.fault.target() == Some(node) && window.fault.kind() == kind && window.begins <= now_millis
         });
         if let Some(window) = latest_window {
-            self.effects.record(window.id, kind);
+            self.fault_effects.record(window.id, kind);
         }
     }
 
@@ -244,23 +244,23 @@ impl<A: Application> World<A> {
             self.host(node).node().is_some_and(|running_node| running_node.rules_in_force().is_some());
         if has_rules && self.app.impostor().is_some() {
             self.kill_process(node);
-            self.host(node).has_wrong_program = true;
+            self.host(node).has_wrong_binary = true;
             self.start_process(node);
         } else {
-            self.checkers.exempt(Exemption::WrongProgramSnapshot);
+            self.checkers.record_exemption(Exemption::WrongProgramSnapshot);
         }
     }
 
     /// Stops the process of a node until the fault ends.
-    fn take_down(&mut self, node: u64, window: &Window) {
+    fn kill_for_restart(&mut self, node: u64, window: &Window) {
         if self.host(node).process.is_some() {
-            self.effects.record(window.id, window.fault.kind());
+            self.fault_effects.record(window.id, window.fault.kind());
         }
         self.kill_and_keep_down(node);
     }
 
     /// Carries out a pending crash, unless that has happened already or the fault is over. A restart only kills the process.
-    pub(super) fn on_crash(&mut self, fault_index: usize) {
+    pub(super) fn carry_out_pending_crash(&mut self, fault_index: usize) {
         let window = self.scenario.faults[fault_index].clone();
         let Some(node) = window.fault.target() else { return };
         if self.host(node).pending_crash_fault_index != Some(fault_index) {
@@ -268,14 +268,14 @@ impl<A: Application> World<A> {
         }
         if window.fault.kind() == FaultKind::Restart {
             self.host(node).may_have_unsynced_data = true;
-            return self.take_down(node, &window);
+            return self.kill_for_restart(node, &window);
         }
         let crash_mode = window.fault.power_loss_mode();
         self.host(node).is_kept_down = true;
         let interrupted_write = self.end_process(node, crash_mode);
         // The fault counts only if the loss is typical of its crash mode: for example, if `torn-writes` has torn a write.
         if let InterruptedWrite::Lost { is_typical: true } = interrupted_write {
-            self.effects.record(window.id, window.fault.kind());
+            self.fault_effects.record(window.id, window.fault.kind());
         }
     }
 
@@ -315,9 +315,9 @@ impl<A: Application> World<A> {
         self.kill_and_keep_down(node);
         let host = self.host(node);
         let Some(image) = host.old_disk_images.remove(&fault_index) else { return };
-        let has_changed = host.disk.replace(image);
+        let has_changed = host.disk.load_image(image);
         if has_changed {
-            self.effects.record(window.id, FaultKind::OldDisk);
+            self.fault_effects.record(window.id, FaultKind::OldDisk);
             self.checkers.on_disk_reverted(node);
         }
     }
@@ -325,9 +325,9 @@ impl<A: Application> World<A> {
     fn inject_bit_rot(&mut self, node: u64, window: &Window) {
         self.kill_and_keep_down(node);
         let mut rng = self.choices.stream(Draw::Fault, fault_stream_key(window.id)).clone();
-        let flip_count = self.host(node).disk.flip_bits(&mut rng);
+        let flip_count = self.host(node).disk.inject_bit_rot(&mut rng);
         if flip_count > 0 {
-            self.effects.record(window.id, FaultKind::BitRot);
+            self.fault_effects.record(window.id, FaultKind::BitRot);
             self.checkers.on_bit_rot(node);
         }
     }

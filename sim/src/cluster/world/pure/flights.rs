@@ -15,7 +15,7 @@ impl<A: Application> World<A> {
         self.round_trip_nodes();
         let settings = RecorderSettings::from_seed(self.seed);
         for tape in self.take_flight_recordings(|| settings.new_ring()) {
-            settings.check(tape, &mut self.checkers, &mut self.coverage);
+            settings.check_recording(tape, &mut self.checkers, &mut self.coverage);
         }
         let delay = self.random_delay(DELAY_KEY, 100..1000);
         self.queue.push(self.now + delay, Event::ReplayFlights);

@@ -86,7 +86,7 @@ impl MessageFilter {
 
 impl<A: Application> World<A> {
     /// Sends a forged message to a random node, and schedules the next one while the fault lasts.
-    pub(super) fn forge(&mut self, fault_index: usize) {
+    pub(super) fn forge_and_reschedule(&mut self, fault_index: usize) {
         let fault_window = self.scenario.faults[fault_index].clone();
         let Fault::Forgery { node: forger } = fault_window.fault else { return };
         let fault_ends_at = fault_window.ends * MILLISECOND;
@@ -102,7 +102,7 @@ impl<A: Application> World<A> {
         // A node whose database lacks the state of its state machine ignores Raft appends.
         let lacks_state = self.host(victim).node().is_some_and(|victim_node| victim_node.lacks_state());
         if lacks_state {
-            self.checkers.exempt(Exemption::ForgeryDropped);
+            self.checkers.record_exemption(Exemption::ForgeryDropped);
         } else if victim != forger && !self.host(victim).is_deferring_events() {
             self.send_and_check_forgery(fault_window.id, forger, victim, &mut rng);
         }
@@ -120,7 +120,7 @@ impl<A: Application> World<A> {
         let drops_after = self.drop_counts(victim);
         // `Rule::Lies` requires that a node rejects each forged message.
         if drops_after.rejected > drops_before.rejected {
-            self.effects.record(fault_id, FaultKind::Forgery);
+            self.fault_effects.record(fault_id, FaultKind::Forgery);
             reachable!(self.coverage, ForgeryRefused);
             self.checkers.count_check(Rule::Lies);
             return;
@@ -130,7 +130,7 @@ impl<A: Application> World<A> {
             message_filter.may_drop(&message.body) && self.raft_state(victim) == raft_before;
         let is_counted_as_dropped = drops_after != drops_before;
         if is_counted_as_dropped || is_dropped_silently {
-            self.checkers.exempt(Exemption::ForgeryDropped);
+            self.checkers.record_exemption(Exemption::ForgeryDropped);
         } else {
             self.checkers.record_violation(
                 Rule::Lies,
@@ -185,15 +185,15 @@ impl<A: Application> World<A> {
         let third_host = (1..=host_count)
             .find(|host_number| *host_number != forger && *host_number != victim)
             .unwrap_or(UNKNOWN_NODE);
-        let forger_id = node_id(self.roster.id(forger));
+        let forger_id = node_id(self.roster.node_id_on(forger));
         let victim_state = VictimState {
-            id: node_id(self.roster.id(victim)),
+            id: node_id(self.roster.node_id_on(victim)),
             soft_state,
             indexes,
-            third_node: node_id(self.roster.id(third_host)),
+            third_node: node_id(self.roster.node_id_on(third_host)),
         };
         let Forgery { claimed_sender, message } = random_forgery(forger_id, &victim_state, rng);
-        self.deliver(
+        self.deliver_input(
             victim,
             Input::Message { from: claimed_sender, message: NodeMessage::Raft(message.clone()) },
         );

@@ -24,13 +24,13 @@ use crate::kit::trace::Record;
 use crate::reachable;
 
 /// Interval at which a node reads its wall clock.
-const WALL_CLOCK_INTERVAL: u64 = 10 * SECOND;
+const WALL_CLOCK_INTERVAL_NANOS: u64 = 10 * SECOND;
 const REQUEST_TIMEOUT_MICROS: u64 = 5_000_000;
 /// Time that a name lookup or a refused connection takes.
 const LOCAL_DELAY_MICROS: u64 = 1000;
 
 impl<A: Application> World<A> {
-    /// Passes the wall clock to a node, now and every [`WALL_CLOCK_INTERVAL`].
+    /// Passes the wall clock to a node, now and every [`WALL_CLOCK_INTERVAL_NANOS`].
     pub(super) fn update_wall_clock(&mut self, node: u64, process_number: u64) {
         let now = self.now;
         let shape = &self.scenario.shape;
@@ -38,7 +38,7 @@ impl<A: Application> World<A> {
         if !needs_wall_clock || !self.host(node).runs_process(process_number) {
             return;
         }
-        self.queue.push(now + WALL_CLOCK_INTERVAL, Event::WallClockTick { node, process_number });
+        self.queue.push(now + WALL_CLOCK_INTERVAL_NANOS, Event::WallClockTick { node, process_number });
         let input = self.read_wall_clock(node);
         self.pass_input(node, input);
     }
@@ -51,25 +51,25 @@ impl<A: Application> World<A> {
     }
 
     /// Sets the error of a node's wall clock. If the node runs, it reads the clock, which counts as an effect of the fault.
-    pub(super) fn set_wall_clock(&mut self, node: u64, error_seconds: i64, fault_id: u64) {
+    pub(super) fn set_wall_clock_error(&mut self, node: u64, error_seconds: i64, fault_id: u64) {
         self.host(node).wall_clock_error_seconds = error_seconds;
-        self.checkers.on_wall_clock_change(self.roster.id(node));
+        self.checkers.on_wall_clock_change(self.roster.node_id_on(node));
         let host = self.host(node);
         if host.process.is_some() && !host.is_paused {
             let process_number = host.last_process_number;
-            self.effects.record(fault_id, FaultKind::WallClock);
+            self.fault_effects.record(fault_id, FaultKind::WallClock);
             let input = self.read_wall_clock(node);
             self.dispatch(Event::Input { node, process_number, input: input.into() });
         }
     }
 
     /// Carries out a gossip output of a node.
-    pub(super) fn carry_out_gossip(&mut self, node: u64, output: swim::Output) {
+    pub(super) fn carry_out_gossip_output(&mut self, node: u64, output: swim::Output) {
         match output {
             swim::Output::Datagram { to, bytes } => self.send_datagram(node, to, bytes),
             swim::Output::Ask { call, to, question } => self.send_gossip_request(node, call, to, question),
             swim::Output::Answer { call, answer } => self.send_gossip_answer(node, call, answer),
-            swim::Output::Resolve(name) => self.resolve(node, name),
+            swim::Output::Resolve(name) => self.resolve_gossip_name(node, name),
             swim::Output::Event(event) => unreachable!("an event of gossip is one of the node: {event:?}"),
         }
     }
@@ -80,7 +80,7 @@ impl<A: Application> World<A> {
             self.checkers.record_violation(Rule::Gossip, format!("host {from} knows a member at {LOOPBACK}"));
         }
         let Some(to) = host_at(target.address) else { return };
-        for delay_micros in self.gossip_delays(from, to, bytes.len()) {
+        for delay_micros in self.draw_gossip_delays(from, to, bytes.len()) {
             let arrives_at = self.now + delay_micros * MICROSECOND;
             self.queue.push(arrives_at, Event::Datagram { from, to, bytes: bytes.clone() });
         }
@@ -96,7 +96,7 @@ impl<A: Application> World<A> {
             swim::Input::Unanswered { call },
         );
         let Some(to) = host_at(target.address) else { return };
-        let Some(delay_micros) = self.gossip_stream_delay(node, to) else { return };
+        let Some(delay_micros) = self.draw_gossip_stream_delay(node, to) else { return };
         let arrives_at = self.now + delay_micros * MICROSECOND;
         self.queue.push(
             arrives_at,
@@ -108,14 +108,14 @@ impl<A: Application> World<A> {
     fn send_gossip_answer(&mut self, node: u64, incoming_call: CallId, answer: swim::Answer) {
         let Some(process) = &mut self.host(node).process else { return };
         let Some(requester) = process.gossip_requests.remove(&incoming_call) else { return };
-        let Some(delay_micros) = self.gossip_stream_delay(node, requester.node) else { return };
+        let Some(delay_micros) = self.draw_gossip_stream_delay(node, requester.node) else { return };
         let input =
             swim::Input::Answered { call: requester.call, from: node_id(self.configured_id(node)), answer };
         self.schedule_gossip_input(delay_micros, requester.node, requester.process_number, input);
     }
 
     /// Resolves a host name. A node that listens at `0.0.0.0` resolves that wildcard to find its own address.
-    fn resolve(&mut self, node: u64, name: PeerName) {
+    fn resolve_gossip_name(&mut self, node: u64, name: PeerName) {
         let process_number = self.host(node).last_process_number;
         // Hosts with odd numbers resolve their own names to the loopback address, as Debian does.
         let is_own_name_loopback = self.scenario.shape.gossips_at_wildcard && node % 2 == 1;
@@ -123,7 +123,7 @@ impl<A: Application> World<A> {
             reachable!(self.coverage, OwnAddressFound);
             vec![gossip_address_of(node)]
         } else {
-            let named_host = Address::of(&name).node;
+            let named_host = Address::of(&name).host;
             if named_host == node && is_own_name_loopback {
                 vec![LOOPBACK]
             } else {
@@ -151,21 +151,22 @@ impl<A: Application> World<A> {
     }
 
     /// Returns the delay of a message on a stream in microseconds, unless it is lost.
-    fn gossip_stream_delay(&mut self, from: u64, to: u64) -> Option<u64> {
+    fn draw_gossip_stream_delay(&mut self, from: u64, to: u64) -> Option<u64> {
         // QUIC splits a stream into packets that fit the path, so the length does not matter. It discards duplicates, so only
         // the first copy counts.
         let ignored_length = 0;
-        self.gossip_delays(from, to, ignored_length).first().copied()
+        self.draw_gossip_delays(from, to, ignored_length).first().copied()
     }
 
     /// Returns the delay of each copy that arrives, in microseconds. It is empty if the message is lost.
-    fn gossip_delays(&mut self, from: u64, to: u64, length_bytes: usize) -> Vec<u64> {
+    fn draw_gossip_delays(&mut self, from: u64, to: u64, length_bytes: usize) -> Vec<u64> {
         if self.blocks_gossip(from, to) {
             return Vec::new();
         }
         let from = Host(from);
         let to = Host(to);
-        let outcome = self.gossip_faults.decide_outcome(from, to, length_bytes, self.now, &mut self.effects);
+        let outcome =
+            self.gossip_faults.decide_outcome(from, to, length_bytes, self.now, &mut self.fault_effects);
         self.trace.record(self.now, &Record::Message { from, to, fate: outcome });
         match outcome {
             // QUIC drops damaged packets.
@@ -185,7 +186,7 @@ impl<A: Application> World<A> {
             via: gossip_address_of(from),
             bytes,
         };
-        self.deliver(to, Input::Gossip(input));
+        self.deliver_input(to, Input::Gossip(input));
     }
 
     pub(super) fn on_gossip_request(&mut self, node: u64, requester: Requester, question: Question) {
@@ -199,8 +200,8 @@ impl<A: Application> World<A> {
                 input,
             );
         };
-        let call = process.admit_gossip_request(requester);
+        let call = process.register_gossip_request(requester);
         let input = swim::Input::Asked { call, from: node_id(self.configured_id(requester.node)), question };
-        self.deliver(node, Input::Gossip(input));
+        self.deliver_input(node, Input::Gossip(input));
     }
 }

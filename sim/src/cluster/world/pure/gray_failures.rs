@@ -7,14 +7,14 @@ use rivven_cluster::node::{Lane, Message, Node};
 use rivven_cluster::primitives::to_u64;
 use rivven_cluster::raft::{self, Body};
 
-use super::network::link_down;
+use super::network::link_down_input;
 use super::{World, index_of};
 use crate::cluster::app::{Application, Recorded};
 use crate::cluster::checkers::{Exemption, Rule};
 use crate::cluster::world::identities::node_id;
 use crate::cluster::world::names::Address;
 use crate::kit::faults::{Ailment, Fault, FaultKind, Window};
-use crate::kit::rule::{Verdict, broken};
+use crate::kit::rule::{Verdict, violated};
 use crate::kit::runtime::MILLISECOND;
 
 /// Time for which a name resolves to the wrong host.
@@ -48,7 +48,7 @@ impl<A: Application> World<A> {
     /// Returns when a write of a host completes that would complete at `healthy_at_ns` without a gray failure.
     pub(super) fn write_completion_time(&self, host: u64, healthy_at_ns: u64) -> u64 {
         if self.active_gray_failure(Ailment::SlowDisks).is_some() {
-            return healthy_at_ns + self.election_timeout_max();
+            return healthy_at_ns + self.election_timeout_max_ns();
         }
         if let Some(hung_disk) = self.active_gray_failure(Ailment::HungDisk)
             && hung_disk.host == host
@@ -59,7 +59,7 @@ impl<A: Application> World<A> {
         healthy_at_ns
     }
 
-    fn election_timeout_max(&self) -> u64 {
+    fn election_timeout_max_ns(&self) -> u64 {
         self.scenario.shape.election_max * MILLISECOND
     }
 
@@ -111,7 +111,7 @@ impl<A: Application> World<A> {
     }
 
     /// Returns the host of a leader that has committed an entry in its term.
-    fn established_leader(&self) -> Option<u64> {
+    fn established_leader_host(&self) -> Option<u64> {
         self.running_nodes().find(|(_, node)| node.has_committed_in_its_term()).map(|(host, _)| host)
     }
 
@@ -122,10 +122,10 @@ impl<A: Application> World<A> {
             return;
         }
         self.gray_failure_index = Some(fault_index);
-        self.effects.record(self.scenario.faults[fault_index].id, FaultKind::Ailment);
+        self.fault_effects.record(self.scenario.faults[fault_index].id, FaultKind::Ailment);
         match failure {
             Ailment::SlowDisks => {
-                if let Some(leader_host) = self.established_leader() {
+                if let Some(leader_host) = self.established_leader_host() {
                     self.restart_process(leader_host);
                 }
             }
@@ -141,10 +141,10 @@ impl<A: Application> World<A> {
     fn break_connections_to(&mut self, host: u64) {
         for other_host in (1..=self.scenario.shape.nodes).filter(|other_host| *other_host != host) {
             let Some(process) = &mut self.host(other_host).process else { continue };
-            let lost_connections = process.connections.extract_if(.., |address, _| address.node == host);
+            let lost_connections = process.connections.extract_if(.., |address, _| address.host == host);
             let lost_addresses: Vec<Address> = lost_connections.map(|(address, _)| address).collect();
             for address in lost_addresses {
-                self.deliver(other_host, link_down(address));
+                self.deliver_input(other_host, link_down_input(address));
                 self.schedule_dial(other_host, address);
             }
         }
@@ -154,7 +154,7 @@ impl<A: Application> World<A> {
     pub(super) fn end_gray_failure(&mut self, host: u64, failure: Ailment) {
         if self.gray_failure_index.is_some() {
             if failure == Ailment::SlowDisks && self.may_be_transferring_leadership() {
-                self.checkers.exempt(Exemption::SlowHandOver);
+                self.checkers.record_exemption(Exemption::SlowHandOver);
             }
             let verdict = self.check_diagnosis(host, failure);
             self.checkers.record_check(Rule::Diagnosis, verdict);
@@ -164,12 +164,12 @@ impl<A: Application> World<A> {
 
     /// Checks whether a leadership transfer may still be in progress on slow disks.
     fn may_be_transferring_leadership(&self) -> bool {
-        self.now < self.last_transfer_request_at + SLOW_TRANSFER_TIMEOUTS * self.election_timeout_max()
+        self.now < self.last_transfer_request_at + SLOW_TRANSFER_TIMEOUTS * self.election_timeout_max_ns()
     }
 
     /// Checks that the nodes report this failure of `host` or have recovered from it, and that they raise no false alarm.
     fn check_diagnosis(&self, host: u64, failure: Ailment) -> Verdict {
-        let affected_id = node_id(self.roster.id(host));
+        let affected_id = node_id(self.roster.node_id_on(host));
         // The problems in the health reports of all nodes, each with the host that reports it.
         let problems: Vec<_> = self
             .running_nodes()
@@ -184,7 +184,7 @@ impl<A: Application> World<A> {
         };
         let affected_node = self.hosts[index_of(host)].node();
         let leader =
-            self.established_leader().and_then(|leader_host| self.hosts[index_of(leader_host)].node());
+            self.established_leader_host().and_then(|leader_host| self.hosts[index_of(leader_host)].node());
         let diagnosis_millis = self.scenario.shape.election_max * DIAGNOSIS_TIMEOUTS;
         let is_diagnosed = match failure {
             Ailment::HungDisk => {
@@ -220,7 +220,7 @@ impl<A: Application> World<A> {
         let description = format!(
             "host {host} {failure}; the cluster has {a_or_no} leader, and the hosts report {problems:?}"
         );
-        broken(Rule::Diagnosis, description)
+        violated(Rule::Diagnosis, description)
     }
 
     /// Checks whether a follower lacks an entry that the leader has committed, and the last election was at least
@@ -232,7 +232,7 @@ impl<A: Application> World<A> {
     ) -> bool {
         let Some(follower_indexes) = follower.and_then(Node::indexes) else { return false };
         let Some(leader_indexes) = leader.and_then(Node::indexes) else { return false };
-        let diagnosis_deadline = self.last_election_at + DIAGNOSIS_TIMEOUTS * self.election_timeout_max();
+        let diagnosis_deadline = self.last_election_at + DIAGNOSIS_TIMEOUTS * self.election_timeout_max_ns();
         diagnosis_deadline <= self.now && follower_indexes.last < leader_indexes.commit
     }
 

@@ -34,11 +34,11 @@ pub(super) struct Host<M> {
     /// Whether a fault of the plan keeps the node from starting.
     pub(super) is_kept_down: bool,
     /// Whether a fault has installed the binary of another application.
-    pub(super) has_wrong_program: bool,
+    pub(super) has_wrong_binary: bool,
     /// Whether the node has halted because the cluster was recovered or restored without it.
     pub(super) is_superseded: bool,
     /// Whether the fault `decay` has made its one attempt to damage the snapshot after the workload.
-    pub(super) has_decayed_after_workload: bool,
+    pub(super) was_final_decay_attempted: bool,
     /// Whether the process is receiving its deferred events, as one batch of inputs.
     pub(super) is_receiving_batch: bool,
     /// Events that wait until the process resumes. `Some` while the process is paused or busy.
@@ -52,7 +52,7 @@ pub(super) struct Host<M> {
     /// Whether an output since `partitions_checked_at` concerns a partition.
     pub(super) has_partition_output: bool,
     /// World's time at which the checkers last saw the state of the node.
-    pub(super) checked_at: u64,
+    pub(super) state_checked_at: u64,
     /// Index in the fault plan of a power loss or restart that waits for a write to interrupt.
     pub(super) pending_crash_fault_index: Option<usize>,
     /// Whether the last process may have left unsynced data in the page cache. The world then often cuts the power
@@ -99,16 +99,16 @@ impl<M: StateMachine> Host<M> {
             wall_clock_error_seconds: 0,
             write_started_at: Instant::ORIGIN,
             is_kept_down: false,
-            has_wrong_program: false,
+            has_wrong_binary: false,
             is_superseded: false,
-            has_decayed_after_workload: false,
+            was_final_decay_attempted: false,
             is_receiving_batch: false,
             deferred_events: None,
             is_paused: false,
             busy_until: 0,
             partitions_checked_at: 0,
             has_partition_output: false,
-            checked_at: 0,
+            state_checked_at: 0,
             pending_crash_fault_index: None,
             may_have_unsynced_data: false,
             faults_during_write: DiskFaults::default(),
@@ -138,9 +138,9 @@ impl<M: StateMachine> Host<M> {
     }
 
     /// Returns the addresses at which the process wants to be connected to the host with the number `peer_host`.
-    pub(super) fn dialed_addresses(&self, peer_host: u64) -> Vec<Address> {
+    pub(super) fn dialed_addresses_of(&self, peer_host: u64) -> Vec<Address> {
         let Some(process) = &self.process else { return Vec::new() };
-        process.dialed_addresses.iter().filter(|address| address.node == peer_host).copied().collect()
+        process.dialed_addresses.iter().filter(|address| address.host == peer_host).copied().collect()
     }
 
     /// Defers all further events of the process, and keeps those that are deferred already.

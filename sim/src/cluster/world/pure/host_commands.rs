@@ -25,12 +25,12 @@ impl<A: Application> World<A> {
                 self.roster.enable(node);
                 self.start_process(node);
             }
-            HostCommand::Upgrade => self.roster.upgrade(node),
+            HostCommand::Upgrade => self.roster.install_latest_versions(node),
             HostCommand::Wipe(is_planned) => {
                 self.roster.disable(node);
                 self.kill_process(node);
                 self.host(node).disk.wipe();
-                self.checkers.on_operator_wipe(self.roster.id(node), is_planned);
+                self.checkers.on_operator_wipe(self.roster.node_id_on(node), is_planned);
             }
             HostCommand::Join(new_id, peers) => {
                 self.roster.install_joined_node(node, new_id, peers, &mut self.checkers);
@@ -41,7 +41,7 @@ impl<A: Application> World<A> {
 
     /// Asks a node to shut down gracefully, and keeps it down until the operator starts it again.
     fn begin_shutdown(&mut self, node: u64) {
-        self.checkers.on_operator_stop(self.roster.id(node));
+        self.checkers.on_operator_stop(self.roster.node_id_on(node));
         self.roster.disable(node);
         let deadline = self.now + SHUTDOWN_TIMEOUT;
         let Some(process) = &mut self.host(node).process else {

@@ -33,7 +33,7 @@ pub(super) enum DriverAction {
 
 impl DriverAction {
     /// Checks whether the checkers see this action as an output of the node.
-    pub(super) fn has_output(&self) -> bool {
+    pub(super) fn has_observed_output(&self) -> bool {
         match self {
             DriverAction::Output(_) => true,
             DriverAction::Task { observed_output, .. } | DriverAction::Job { observed_output, .. } => {
@@ -55,7 +55,7 @@ pub(super) enum DriverInput {
 
 impl DriverInput {
     /// Returns the form in which the checkers and the trace see it, if it has one.
-    pub(super) fn observed(&self) -> Option<&Input> {
+    pub(super) fn observed_input(&self) -> Option<&Input> {
         match self {
             DriverInput::Plain(input) => Some(input),
             DriverInput::WorkResult(result) => result.observed(),

@@ -14,7 +14,7 @@ use super::event::Event;
 use super::process::{Process, StartArguments};
 use super::{World, index_of, link_stream_key};
 use crate::cluster::app::Application;
-use crate::cluster::checkers::databases::Contents;
+use crate::cluster::checkers::databases::DatabaseContents;
 use crate::cluster::checkers::{Exemption, Rule};
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::scenario::shape::Store;
@@ -57,14 +57,14 @@ impl<A: Application> World<A> {
         (1..)
             .zip(&self.hosts)
             .filter(|(_, host)| host.process.is_some())
-            .map(|(node, _)| self.roster.id(node))
+            .map(|(node, _)| self.roster.node_id_on(node))
     }
 
     /// Starts the process of a node on its disk. Does nothing if the process runs, if a fault or an operator keeps the
     /// node down, or before the planned first start of the node.
     pub(super) fn start_process(&mut self, node: u64) {
         let may_start =
-            self.now >= self.roster.first_start_millis(node) * MILLISECOND && self.roster.is_enabled(node);
+            self.now >= self.roster.first_start_millis(node) * MILLISECOND && self.roster.may_start(node);
         let host = self.host(node);
         if host.process.is_some() || host.is_kept_down || !may_start {
             return;
@@ -77,35 +77,35 @@ impl<A: Application> World<A> {
         host.has_partition_output = true;
         match self.old_release_of(node) {
             Some(old_release) => self.start_old_release(node, process_number, &old_release),
-            None => self.start_present_release(node, process_number),
+            None => self.start_current_release(node, process_number),
         }
     }
 
     /// Starts a process that runs this build of the library.
-    fn start_present_release(&mut self, node: u64, process_number: u64) {
+    fn start_current_release(&mut self, node: u64, process_number: u64) {
         let Some(durable) = self.open_disk(node) else { return };
         let now_millis = self.now / MILLISECOND;
         let now = self.now;
         // A clone runs the software of the host that it was copied from.
         let original_host = self.original_host(node);
-        let feature_level = self.roster.feature_level(original_host, now_millis);
+        let feature_level = self.roster.feature_level_max(original_host, now_millis);
         let app_release = self.roster.app_release(original_host, now_millis);
-        self.checkers.record_feature_level(self.roster.id(node), feature_level);
+        self.checkers.record_feature_level(self.roster.node_id_on(node), feature_level);
         let gossip_address =
             if self.scenario.shape.gossips_at_wildcard { WILDCARD } else { gossip_address_of(node) };
-        let config = self.roster.config(original_host, feature_level, self.names, gossip_address);
+        let config = self.roster.config(original_host, feature_level, self.dns, gossip_address);
         let seed = self.seed.child("node", process_key(node, process_number));
         self.check_database_allows_recovery(node, app_release, &durable);
         let state_machine = match self.new_state_machine(node, app_release) {
             Ok(state_machine) => state_machine,
             Err(error) => return self.on_database_open_error(node, &error),
         };
-        let database_contents = Contents::of(&state_machine);
+        let database_contents = DatabaseContents::of(&state_machine);
         let host = self.host(node);
         let may_have_foreign_database = host.disk.database.may_be_foreign;
         host.clock.restart(now);
         host.feature_level = feature_level;
-        let is_wrong_program_without_rules = host.has_wrong_program && !has_snapshot_with_rules(&durable);
+        let is_wrong_program_without_rules = host.has_wrong_binary && !has_snapshot_with_rules(&durable);
         let local_now = host.clock.local_time(now);
         let has_custom_driver = self.scenario.shape.has_custom_driver;
         // A minimal driver is a custom one that skips its optional duties.
@@ -126,16 +126,20 @@ impl<A: Application> World<A> {
         match Process::start(process_number, arguments, state_machine) {
             Ok(mut process) => {
                 // The only survivor of a forced recovery or a restore applies its log while it starts.
-                self.checkers.on_execute(&self.app, self.roster.id(node), &process.take_executed());
+                self.checkers.check_executed_commands(
+                    &self.app,
+                    self.roster.node_id_on(node),
+                    &process.take_executed(),
+                );
                 if let Some(running_node) = process.node() {
                     // The start may have restored a snapshot. Clear the flag, so that the checkers see only later restores.
-                    running_node.state_machine().take_restored();
+                    running_node.state_machine().take_unreported_restore();
                 }
                 self.host(node).process = Some(process);
-                self.host(node).disk.database.settle();
-                self.record_database_changes(node);
+                self.host(node).disk.database.complete_pending_operations();
+                self.record_database_calls(node);
                 if !may_have_foreign_database && let Some(database_contents) = &database_contents {
-                    self.checkers.check_database(&self.app, self.roster.id(node), database_contents);
+                    self.checkers.check_database(&self.app, self.roster.node_id_on(node), database_contents);
                 }
                 self.apply_state_machine_faults();
                 self.check_not_superseded(node);
@@ -154,10 +158,10 @@ impl<A: Application> World<A> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "only damage explains the others")]
     fn on_start_error(&mut self, node: u64, error: StartError) {
         match error {
-            StartError::OtherRules(_) if self.host(node).has_wrong_program => {
+            StartError::OtherRules(_) if self.host(node).has_wrong_binary => {
                 self.on_wrong_program_detected(node)
             }
-            StartError::OtherRules(error) => self.on_unsupported_rules(node, &error),
+            StartError::OtherRules(error) => self.on_unsupported_version(node, &error),
             error @ (StartError::Database(DatabaseError::Failed(_)) | StartError::StateMachineFailed(_))
                 if self.has_state_on_disk =>
             {
@@ -165,9 +169,9 @@ impl<A: Application> World<A> {
             }
             StartError::Removed => self.roster.retire(node),
             // A lost node has returned, and has learned that the cluster was recovered without it.
-            StartError::Superseded(_) if self.roster.has_returned(node) => self.roster.retire(node),
+            StartError::Superseded(_) if self.roster.has_lost_node_returned(node) => self.roster.retire(node),
             StartError::NoFoundingRecord if self.checkers.was_wiped(node) => self.roster.retire(node),
-            StartError::Outdated(_) => self.on_outdated(node),
+            StartError::Outdated(_) => self.on_unsupported_feature_level(node),
             error => self.on_start_refused(node, &error.to_string()),
         }
     }
@@ -176,7 +180,7 @@ impl<A: Application> World<A> {
         self.on_database_failure(node, error);
         // The simulated operator has deleted the database if it was of another cluster.
         if self.host(node).disk.database.image().is_empty() {
-            self.checkers.on_database_replaced(self.roster.id(node));
+            self.checkers.on_database_replaced(self.roster.node_id_on(node));
         }
         self.kill_process(node);
         self.schedule_start(node, OPEN_RETRY_DELAY_MILLIS);
@@ -184,12 +188,12 @@ impl<A: Application> World<A> {
 
     /// Opens the disk of a node, and passes the durable state to the checkers.
     fn open_disk(&mut self, node: u64) -> Option<Durable> {
-        let node_id = self.roster.id(node);
+        let node_id = self.roster.node_id_on(node);
         let owner = store_owner(self.configured_id(node));
         let disk = &mut self.host(node).disk;
         let disk_faults = disk.disk_faults();
         let open_result = disk.open(&owner);
-        self.detect_misdirection(node, disk_faults);
+        self.detect_misdirected_write(node, disk_faults);
         let durable = match open_result {
             Ok(durable) => durable,
             Err(error) => {
@@ -201,7 +205,7 @@ impl<A: Application> World<A> {
         if has_no_partitions && self.host(node).wall_clock_error_seconds != 0 {
             // A new host starts with a correct clock: it holds no record that could prove the clock wrong.
             self.host(node).wall_clock_error_seconds = 0;
-            self.checkers.exempt(Exemption::ClockAtFirstRecord);
+            self.checkers.record_exemption(Exemption::ClockAtFirstRecord);
         }
         let had_stopped_checking = self.checkers.has_stopped_checking();
         if starts_after_quarantine(&durable) {
@@ -232,12 +236,12 @@ impl<A: Application> World<A> {
             self.update_wall_clock(node, process_number);
         }
         self.speed_up_scrub(node);
-        self.set_priority(node);
+        self.set_election_priority(node);
         self.drain_outputs(node);
         self.maybe_schedule_brief_power_loss(node);
     }
 
-    fn set_priority(&mut self, node: u64) {
+    fn set_election_priority(&mut self, node: u64) {
         let priority = self.scenario.shape.priority(self.configured_id(node));
         let is_default_priority = priority == 0;
         if !is_default_priority && !self.runs_old_release(node) {
@@ -252,7 +256,7 @@ impl<A: Application> World<A> {
             self.schedule_dial(node, peer);
         }
         for peer in self.roster.hosts().filter(|peer| *peer != node) {
-            for address in self.host(peer).dialed_addresses(node) {
+            for address in self.host(peer).dialed_addresses_of(node) {
                 self.schedule_dial(peer, address);
             }
         }
@@ -264,7 +268,7 @@ impl<A: Application> World<A> {
         let is_full = disk_faults.is_full || self.host(node).disk.has_run_out_of_space();
         if disk_faults.is_unreadable || is_full || disk_faults.fails_next_sync {
             if disk_faults.is_unreadable {
-                self.count_effect(node, FaultKind::ReadErrors);
+                self.record_effect(node, FaultKind::ReadErrors);
             }
             return self.schedule_start(node, OPEN_RETRY_DELAY_MILLIS);
         }
@@ -280,19 +284,23 @@ impl<A: Application> World<A> {
         let process_number = self.host(node).last_process_number;
         self.trace.record(self.now, &Record::Start { node, process: process_number, refused: Some(error) });
         self.roster.retire(node);
-        self.checkers.on_start_refused(self.roster.id(node), error);
+        self.checkers.on_start_refused(self.roster.node_id_on(node), error);
     }
 
     /// Records that the program of a node does not support the active version of the state machine.
-    fn on_unsupported_rules(&mut self, node: u64, error: &OtherRules) {
-        let was_downgraded = self.roster.was_downgraded(self.original_host(node), self.now / MILLISECOND);
-        self.checkers.on_unsupported_rules(self.roster.id(node), was_downgraded, &error.to_string());
+    fn on_unsupported_version(&mut self, node: u64, error: &OtherRules) {
+        let was_downgraded = self.roster.was_app_downgraded(self.original_host(node), self.now / MILLISECOND);
+        self.checkers.on_unsupported_version(
+            self.roster.node_id_on(node),
+            was_downgraded,
+            &error.to_string(),
+        );
     }
 
     /// Keeps a node down that has noticed that it runs the wrong program, until the fault ends.
     fn on_wrong_program_detected(&mut self, node: u64) {
         self.host(node).is_kept_down = true;
-        self.count_effect(node, FaultKind::WrongProgram);
+        self.record_effect(node, FaultKind::WrongProgram);
     }
 
     /// Schedules the start of a node after a random delay from a range of milliseconds.
@@ -313,8 +321,8 @@ impl<A: Application> World<A> {
                 // record that.
                 self.host(node).is_superseded = !self.host(node).has_write_failed;
             }
-            Halt::OtherRules(_) if self.host(node).has_wrong_program => self.on_wrong_program_detected(node),
-            Halt::OtherRules(error) => self.on_unsupported_rules(node, error),
+            Halt::OtherRules(_) if self.host(node).has_wrong_binary => self.on_wrong_program_detected(node),
+            Halt::OtherRules(error) => self.on_unsupported_version(node, error),
             Halt::DatabaseFailed { reason } => self.on_database_failure(node, reason),
             Halt::StateMachineFailed(failure) => self.on_state_machine_failure(node, failure),
             _ => {}
@@ -346,8 +354,8 @@ impl<A: Application> World<A> {
         let host = self.host(node);
         host.pending_crash_fault_index = None;
         let faults_before = host.disk.disk_faults();
-        let interrupted_write = host.disk.cut(crash_mode, &mut rng);
-        self.detect_misdirection(node, faults_before);
+        let interrupted_write = host.disk.crash(crash_mode, &mut rng);
+        self.detect_misdirected_write(node, faults_before);
         let has_changed_failed_store = core::mem::take(&mut self.host(node).disk.was_changed_after_failure);
         if has_changed_failed_store {
             self.checkers.record_violation(
@@ -358,7 +366,7 @@ impl<A: Application> World<A> {
         let Some(process) = self.remove_process(node) else { return interrupted_write };
         // A node of an earlier release keeps its own files while it runs. They go back to the disk of its host.
         let is_write_lost = process.is_old_release_writing && rng.chance(1, 2);
-        if let Some(files) = process.into_files(is_write_lost) {
+        if let Some(files) = process.into_old_release_files(is_write_lost) {
             self.host(node).disk.replace_files(files);
         }
         match interrupted_write {
@@ -373,10 +381,10 @@ impl<A: Application> World<A> {
     pub(super) fn end_process_gracefully(&mut self, node: u64) {
         if !self.runs_old_release(node)
             && let Some(process) = self.remove_process(node)
-            && let Some(task) = process.finish()
+            && let Some(task) = process.into_last_store_task()
         {
             // No node is left to receive the result.
-            drop(self.host(node).disk.run(task));
+            drop(self.host(node).disk.run_non_write_task(task));
         }
         self.kill_process(node);
     }
@@ -384,9 +392,9 @@ impl<A: Application> World<A> {
     /// Takes the process off its host, and drops its connections and its deferred events.
     fn remove_process(&mut self, node: u64) -> Option<Process<A::Machine>> {
         let process = self.host(node).process.take()?;
-        self.coverage.hit_many(Mark::ReadByLease, process.reads_by_lease());
+        self.coverage.hit_many(Mark::ReadByLease, process.lease_read_count());
         // The picture is the timeline that a report shows.
-        self.trace.draw(|picture| picture.add_node_stop(self.now, node));
+        self.trace.update_timeline(|picture| picture.add_node_stop(self.now, node));
         self.disconnect(node, &process);
         let host = self.host(node);
         // The next process does not wait for the work of this one: time 0 has always passed.
@@ -406,7 +414,7 @@ impl<A: Application> World<A> {
 
     /// Lets clients, peers and the operator notice that a process has ended. Peers notice a graceful shutdown sooner.
     fn disconnect(&mut self, node: u64, ended_process: &Process<A::Machine>) {
-        for &attempt in ended_process.requests.values() {
+        for &attempt in ended_process.client_attempts.values() {
             self.break_connection_soon(attempt);
         }
         self.clear_links(node);
@@ -418,7 +426,7 @@ impl<A: Application> World<A> {
             let detection_millis = if is_graceful { CLOSE_DETECTION_MILLIS } else { CRASH_DETECTION_MILLIS };
             let delay = self.random_delay(link_stream_key(peer, node), detection_millis);
             let Some(peer_process) = &self.hosts[index_of(peer)].process else { continue };
-            for address in peer_process.connections.keys().filter(|address| address.node == node) {
+            for address in peer_process.connections.keys().filter(|address| address.host == node) {
                 self.queue.push(
                     self.now + delay,
                     Event::ConnectionLost {

@@ -17,7 +17,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::wire::codec;
 
 use super::event::{Attempt, Envelope};
-use crate::cluster::observe::questions::{answers, questions};
+use crate::cluster::observe::questions::{partition_requests_in, partition_responses_in};
 use crate::kit::runtime::{MILLISECOND, SECOND};
 
 /// Length of a slot, and so the longest time for which a message waits behind those of lower lanes.
@@ -61,14 +61,14 @@ enum ChunkId {
         offset: u64,
     },
     /// A batch for a follower, by its partition and its first offset.
-    Batch(PartitionId, Offset),
+    ReplicatedBatch(PartitionId, Offset),
     /// A batch for a consumer, by the checksum of its records.
-    Consumed {
+    ConsumedBatch {
         client: u64,
         checksum: [u8; CHECKSUM_BYTES],
     },
     /// A batch from a producer.
-    Produced {
+    ProducedBatch {
         partition: PartitionId,
         producer: u64,
         sequence: u64,
@@ -84,7 +84,7 @@ struct Chunk {
 #[expect(clippy::wildcard_enum_match_arm, reason = "the others carry no bulk data")]
 impl LinkMessage {
     /// Returns its length on the wire, in bytes.
-    pub(super) fn length(&self) -> u64 {
+    pub(super) fn wire_bytes(&self) -> u64 {
         let encoded_length = match self {
             LinkMessage::BetweenNodes(_, message) => codec::encoded_length(message),
             LinkMessage::Request { request, .. } => codec::encoded_length(request),
@@ -126,30 +126,30 @@ impl LinkMessage {
             LinkMessage::BetweenNodes(_, Message::Records(io::Message::Fetched(deliveries))) => {
                 for delivery in deliveries.iter() {
                     for batch in delivery.records.iter() {
-                        let id = ChunkId::Batch(delivery.partition, batch.first);
+                        let id = ChunkId::ReplicatedBatch(delivery.partition, batch.first);
                         chunks.push(Chunk { id, bytes: batch.records.len() });
                     }
                 }
             }
             LinkMessage::Request { request, .. } => {
                 // A request may bundle requests to several partitions. Only an idempotent producer sets a `stamp`.
-                for (_tag, partition, bundled_request) in questions(request) {
+                for (_tag, partition, bundled_request) in partition_requests_in(request) {
                     let standalone_request = bundled_request.plain();
                     if let PartitionRequest::Produce(Produce { stamp: Some(stamp), records, .. }) =
                         standalone_request
                     {
                         let producer = stamp.producer.value();
-                        let id = ChunkId::Produced { partition, producer, sequence: stamp.sequence };
+                        let id = ChunkId::ProducedBatch { partition, producer, sequence: stamp.sequence };
                         chunks.push(Chunk { id, bytes: records.len() });
                     }
                 }
             }
             LinkMessage::Reply(Attempt { client, .. }, reply) => {
-                for (_tag, answer) in answers(reply) {
+                for (_tag, answer) in partition_responses_in(reply) {
                     let Some(Answer::Consumed { batches, .. }) = answer else { continue };
                     for batch in batches {
                         let Some(&checksum) = batch.records.first_chunk::<CHECKSUM_BYTES>() else { continue };
-                        let id = ChunkId::Consumed { client: *client, checksum };
+                        let id = ChunkId::ConsumedBatch { client: *client, checksum };
                         chunks.push(Chunk { id, bytes: batch.records.len() });
                     }
                 }
@@ -191,7 +191,7 @@ pub(super) struct Link {
     /// Time until which the link transmits the data that has left its queues.
     busy_until: u64,
     /// The messages that wait.
-    lanes: SortedMap<Lane, VecDeque<Queued>>,
+    queues_by_lane: SortedMap<Lane, VecDeque<Queued>>,
     /// Whether [`Link::fill_slot`] will be called.
     is_slot_scheduled: bool,
     /// Whether snapshots come before records in the present slot.
@@ -221,15 +221,15 @@ fn transmission_time(bytes: u64, kbits_per_second: u64) -> u64 {
 
 impl Link {
     pub(super) fn send(&mut self, now: u64, kbits_per_second: u64, message: LinkMessage) -> SendOutcome {
-        let duration = transmission_time(message.length(), kbits_per_second);
+        let duration = transmission_time(message.wire_bytes(), kbits_per_second);
         self.busy_until = self.busy_until.max(now);
         // A slot is scheduled only while other messages wait, which this one must not overtake.
         if !self.is_slot_scheduled && self.busy_until + duration <= now + SLOT_DURATION {
             self.busy_until += duration;
             return SendOutcome::Leaves(Departure { at: self.busy_until, message });
         }
-        let lane = self.lane_for(&message);
-        let queue = self.lanes.entry(lane).or_default();
+        let lane = self.effective_lane(&message);
+        let queue = self.queues_by_lane.entry(lane).or_default();
         if queue.len() >= LANE_MESSAGES_MAX {
             return SendOutcome::Dropped(message);
         }
@@ -237,7 +237,7 @@ impl Link {
             let copy_count = self.copy_counts.entry(chunk.id).or_default();
             *copy_count += 1;
             if *copy_count > BATCH_COPIES_MAX
-                && let ChunkId::Batch(partition, first_offset) = chunk.id
+                && let ChunkId::ReplicatedBatch(partition, first_offset) = chunk.id
             {
                 self.repeated_batch = Some((partition, first_offset));
             }
@@ -258,10 +258,11 @@ impl Link {
     ///
     /// QUIC carries the reads of consumers and backups on other streams than the acknowledgments for producers, so a backlog
     /// of reads can delay an acknowledgment, but cannot block it.
-    fn lane_for(&self, message: &LinkMessage) -> Lane {
+    fn effective_lane(&self, message: &LinkMessage) -> Lane {
         let LinkMessage::Reply(_, reply) = message else { return message.lane() };
-        let is_acknowledgment =
-            answers(reply).iter().any(|(_tag, answer)| matches!(answer, Some(Answer::Produced { .. })));
+        let is_acknowledgment = partition_responses_in(reply)
+            .iter()
+            .any(|(_tag, answer)| matches!(answer, Some(Answer::Produced { .. })));
         if is_acknowledgment && self.backlog_time(Lane::Records) > ACKNOWLEDGMENT_WAIT_MAX {
             // This lane has the next higher priority, so the acknowledgment overtakes the records.
             return Lane::Log;
@@ -271,7 +272,7 @@ impl Link {
 
     /// Returns the time that the waiting messages of a lane take to transmit.
     fn backlog_time(&self, lane: Lane) -> u64 {
-        let Some(queue) = self.lanes.get(&lane) else { return 0 };
+        let Some(queue) = self.queues_by_lane.get(&lane) else { return 0 };
         queue.iter().map(|queued| queued.remaining_time).sum()
     }
 
@@ -282,7 +283,7 @@ impl Link {
         let slot_end = now + SLOT_DURATION;
         self.prefers_snapshot = !self.prefers_snapshot;
         // The lanes are in the order of their priorities.
-        let mut lanes: Vec<_> = self.lanes.iter_mut().collect();
+        let mut lanes: Vec<_> = self.queues_by_lane.iter_mut().collect();
         if self.prefers_snapshot {
             // Move the records to the end: `false` sorts first, and the sort is stable.
             lanes.sort_by_key(|(lane, _)| **lane == Lane::Records);
@@ -311,15 +312,15 @@ impl Link {
             }
         }
         self.busy_until = transmitted_until;
-        self.is_slot_scheduled = self.lanes.values().any(|queue| !queue.is_empty());
+        self.is_slot_scheduled = self.queues_by_lane.values().any(|queue| !queue.is_empty());
         FilledSlot { departures, next_slot_at: self.is_slot_scheduled.then_some(transmitted_until) }
     }
 
     /// For a graceful close, removes and returns the messages of [`Lane::Log`] that can leave by `deadline`.
     ///
     /// The caller must [`clear`](Self::clear) the link afterwards.
-    pub(super) fn flush(&mut self, deadline: u64) -> Vec<Departure> {
-        let Some(queue) = self.lanes.get_mut(&Lane::Log) else { return Vec::new() };
+    pub(super) fn flush_log_lane(&mut self, deadline: u64) -> Vec<Departure> {
+        let Some(queue) = self.queues_by_lane.get_mut(&Lane::Log) else { return Vec::new() };
         let mut departures = Vec::new();
         let mut transmitted_until = self.busy_until;
         while let Some(queued) =
@@ -333,7 +334,7 @@ impl Link {
 
     /// Removes and returns all messages that wait. A call of [`Link::fill_slot`] that is scheduled still follows.
     pub(super) fn clear(&mut self) -> Vec<LinkMessage> {
-        let lanes = core::mem::take(&mut self.lanes);
+        let lanes = core::mem::take(&mut self.queues_by_lane);
         *self = Link { is_slot_scheduled: self.is_slot_scheduled, ..Link::default() };
         lanes.into_values().flatten().map(|queued| queued.message).collect()
     }
@@ -359,7 +360,9 @@ impl Link {
         let (payload_kind, suffix) = match most_copied_chunk {
             ChunkId::Entry { .. } => ("log entries", reorder_note),
             ChunkId::SnapshotPart { .. } => ("snapshot parts", ""),
-            ChunkId::Batch(..) | ChunkId::Consumed { .. } | ChunkId::Produced { .. } => ("records", ""),
+            ChunkId::ReplicatedBatch(..) | ChunkId::ConsumedBatch { .. } | ChunkId::ProducedBatch { .. } => {
+                ("records", "")
+            }
         };
         Some(format!(
             "{waiting_bytes} bytes of {payload_kind} wait, of which only {distinct_bytes} are distinct{suffix}"
@@ -439,8 +442,11 @@ mod tests {
         for index in [1, 2] {
             drop(link.send(0, 1000, append(index)));
         }
-        let departures: Vec<u64> =
-            link.flush(500 * MILLISECOND).iter().map(|departure| departure.at / MILLISECOND).collect();
+        let departures: Vec<u64> = link
+            .flush_log_lane(500 * MILLISECOND)
+            .iter()
+            .map(|departure| departure.at / MILLISECOND)
+            .collect();
         assert_eq!(departures, [400]);
         assert_eq!(link.clear().len(), 1);
     }

@@ -30,7 +30,7 @@ impl<A: Application> World<A> {
         let survivor_has_lineage = has_lineage(survivor_state, end_of_log);
         for node in 1..=self.scenario.shape.nodes {
             let joins_survivor_later = self.scenario.shape.is_successor(node);
-            if node == survivor || joins_survivor_later || !self.checkers.is_member(node) {
+            if node == survivor || joins_survivor_later || !self.checkers.has_membership_on_disk(node) {
                 continue;
             }
             let durable = self.host(node).disk.read_durable(&store_owner(node));
@@ -40,10 +40,10 @@ impl<A: Application> World<A> {
                 && durable.is_ok_and(|durable| has_lineage(&durable, durable.hard_state.commit));
             if can_detect_new_generation {
                 self.checkers.ignore_node(node);
-                self.roster.mark_returned(node);
+                self.roster.mark_lost_node_returned(node);
                 self.schedule_start(node, 0..RETURN_DELAY_MILLIS_MAX);
             } else {
-                self.checkers.exempt(Exemption::LostNodesStayAway);
+                self.checkers.record_exemption(Exemption::LostNodesStayAway);
             }
         }
     }
@@ -61,7 +61,9 @@ impl<A: Application> World<A> {
     /// Returns whether all nodes that have returned have stopped for good. Records a violation if one is overdue.
     pub(super) fn check_lost_nodes_stopped(&mut self) -> bool {
         // A node no longer counts as returned once it has stopped for good.
-        let Some(node) = (1..=self.scenario.shape.nodes).find(|node| self.roster.has_returned(*node)) else {
+        let Some(node) =
+            (1..=self.scenario.shape.nodes).find(|node| self.roster.has_lost_node_returned(*node))
+        else {
             return true;
         };
         if self.now / MILLISECOND > self.scenario.shape.work_until + STOP_DELAY_MILLIS_MAX {

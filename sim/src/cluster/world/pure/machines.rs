@@ -83,7 +83,7 @@ impl<A: Application> World<A> {
         app_release: u16,
     ) -> Result<Recorded<A::Machine>, String> {
         let mismatch = self.initial_member_mismatch(node);
-        let has_wrong_program = self.host(node).has_wrong_program || mismatch == Some(Mismatch::Program);
+        let has_wrong_program = self.host(node).has_wrong_binary || mismatch == Some(Mismatch::Program);
         let state_machine = if has_wrong_program && let Some(impostor) = self.app.impostor() {
             // The checkers must not see the calls of the other application.
             let is_recording = false;
@@ -138,7 +138,7 @@ impl<A: Application> World<A> {
             self.checkers
                 .record_violation(Rule::Formation, format!("a cluster has formed although {}", window.fault));
         }
-        self.effects.record(window.id, FaultKind::WrongFounder);
+        self.fault_effects.record(window.id, FaultKind::WrongFounder);
         self.kill_process(node);
         self.host(node).disk.wipe();
         self.checkers.on_disk_wiped(node);
@@ -157,10 +157,10 @@ impl<A: Application> World<A> {
         if !is_caused_by_poison || !asks_for_correction {
             self.checkers.record_violation(
                 Rule::Application,
-                format!("node {} halts: {failure}", self.roster.id(node)),
+                format!("node {} halts: {failure}", self.roster.node_id_on(node)),
             );
         }
-        self.count_effect_of_kind(FaultKind::Poison);
+        self.record_effect_of_kind(FaultKind::Poison);
     }
 
     /// Schedules a job that needs the state machine of a node, for the time at which its work would end.
@@ -173,7 +173,7 @@ impl<A: Application> World<A> {
         let mut duration = stream.between(20, 300) * MICROSECOND;
         let mut steps_max = UNLIMITED_STEPS;
         if let Some(Slowdown { fault_id, command_time, query_time_max, ends_at }) = slowdown {
-            self.effects.record(fault_id, FaultKind::SlowMachine);
+            self.fault_effects.record(fault_id, FaultKind::SlowMachine);
             // A job takes at least one step, even if it is a query, or a command is longer than the time slice.
             let commands_per_slice = (BATCH_TIME_SLICE / command_time.max(1)).max(1);
             steps_max = unapplied_count.clamp(1, commands_per_slice);
@@ -208,9 +208,9 @@ impl<A: Application> World<A> {
     }
 
     /// Tells the checkers which calls a node has made to its database, if its state is on disk.
-    pub(super) fn record_database_changes(&mut self, node: u64) {
+    pub(super) fn record_database_calls(&mut self, node: u64) {
         if let Some(running_node) = self.hosts[index_of(node)].node() {
-            self.checkers.record_database_calls(self.roster.id(node), running_node);
+            self.checkers.record_database_calls(self.roster.node_id_on(node), running_node);
         }
     }
 
@@ -221,11 +221,11 @@ impl<A: Application> World<A> {
         let host = self.host(node);
         if let Some(state_machine) = host.process.as_ref().and_then(Process::node).map(Node::state_machine)
             && let Some(database) = state_machine.stored()
-            && state_machine.has_restored()
+            && state_machine.has_unreported_restore()
         {
             host.disk.database.on_restored(database);
         }
-        self.record_database_changes(node);
-        self.deliver(node, result);
+        self.record_database_calls(node);
+        self.deliver_input(node, result);
     }
 }

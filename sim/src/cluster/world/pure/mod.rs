@@ -82,7 +82,7 @@ use super::phases::Phases;
 use super::roster::{Roster, VersionChange};
 use super::{Options, Report};
 use crate::cluster::app::Application;
-use crate::cluster::app::erased::Erased;
+use crate::cluster::app::erased::ErasedApplication;
 use crate::cluster::app::history::History;
 use crate::cluster::checkers::{Checkers, Exemption};
 use crate::cluster::observe::coverage::Coverage;
@@ -119,12 +119,12 @@ const GOSSIP_SEED_NAME: &str = "gossip weather";
 /// generic code of the world again.
 #[must_use]
 pub fn run(scenario: Scenario, app: impl Application, options: Options) -> Report {
-    run_erased(scenario, Erased::new(app), options)
+    run_erased(scenario, ErasedApplication::new(app), options)
 }
 
 /// Not generic and never inlined, so that the world is compiled in this crate.
 #[inline(never)]
-fn run_erased(scenario: Scenario, app: Erased<'_>, options: Options) -> Report {
+fn run_erased(scenario: Scenario, app: ErasedApplication<'_>, options: Options) -> Report {
     World::new(scenario, app, options).run()
 }
 
@@ -196,18 +196,18 @@ pub struct World<A: Application> {
     /// Time at which an operator last requested a leadership transfer, or 0 before the first request.
     last_transfer_request_at: u64,
     /// Keeps the messages on each path in order, unless a fault lets one overtake.
-    arrivals: Arrivals,
+    arrival_order: Arrivals,
     checkers: Checkers,
     /// The calls of the clients, with their outcomes.
     history: History,
     trace: Trace,
     /// How often each fault has had an effect.
-    effects: Effects,
+    fault_effects: Effects,
     coverage: Coverage,
     /// Forced recoveries that have begun, by the index of the fault in the plan.
     forced_recoveries: BTreeSet<usize>,
     /// The simulated DNS.
-    names: Names,
+    dns: Names,
     /// The host of which the spare host is a clone.
     cloned_host: Option<u64>,
     /// Backups, by the index in the plan of the fault that restores them.
@@ -217,7 +217,7 @@ pub struct World<A: Application> {
     restart_count: u64,
     /// Number of filler commands that were proposed.
     proposed_backlog_count: u64,
-    is_over: bool,
+    is_run_over: bool,
     /// Whether the application keeps its state on disk.
     has_state_on_disk: bool,
     /// Whether the linearizability search reached its step limit without a result.
@@ -235,15 +235,16 @@ impl<A: Application> World<A> {
         let seed = scenario.root();
         // The shape is the size, timing and load of the cluster.
         let shape = &scenario.shape;
-        let network_faults = shape.network(seed.child(NETWORK_SEED_NAME, 0)).without_duplicates_for_clients();
-        let gossip_faults = shape.network(seed.child(GOSSIP_SEED_NAME, 0));
+        let network_faults =
+            shape.new_network_faults(seed.child(NETWORK_SEED_NAME, 0)).without_duplicates_for_clients();
+        let gossip_faults = shape.new_network_faults(seed.child(GOSSIP_SEED_NAME, 0));
         let spare_host = shape.nodes + 1;
         let is_compaction_enabled = shape.tidies;
         let hosts = (1..=spare_host).map(|_| Host::new(shape.store, is_compaction_enabled)).collect();
         let mut checkers = Checkers::of(&scenario, &app, options.ignored);
         if options.release.is_some() {
             // Nodes of an earlier release run without disk faults.
-            checkers.exempt(Exemption::SoundReleases);
+            checkers.record_exemption(Exemption::SoundReleases);
         }
         let mut world = World {
             clients: Vec::new(),
@@ -266,14 +267,14 @@ impl<A: Application> World<A> {
             gossip_faults,
             choices: Choices::new(seed.child("choices", 0)),
             hosts,
-            arrivals: Arrivals::default(),
+            arrival_order: Arrivals::default(),
             checkers,
             history: History::default(),
             trace: Trace::new(options.trace, options.picture).disabled_if(options.is_untraced),
-            effects: Effects::default(),
+            fault_effects: Effects::default(),
             coverage: Coverage::default(),
             forced_recoveries: BTreeSet::new(),
-            names: Names::default(),
+            dns: Names::default(),
             cloned_host: None,
             backups: SortedMap::new(),
             event_count: 0,
@@ -281,7 +282,7 @@ impl<A: Application> World<A> {
             restart_count: 0,
             proposed_backlog_count: 0,
             has_state_on_disk,
-            is_over: false,
+            is_run_over: false,
             is_linearizability_undecided: false,
             old_release: options.release,
             scenario,
@@ -298,7 +299,7 @@ impl<A: Application> World<A> {
         let processes = self
             .hosts
             .iter_mut()
-            .filter(|host| !host.has_wrong_program)
+            .filter(|host| !host.has_wrong_binary)
             .filter_map(|host| host.process.as_mut());
         processes.filter_map(|process| process.round_trip_image(&self.app)).sum()
     }
@@ -310,9 +311,9 @@ impl<A: Application> World<A> {
         let processes = self
             .hosts
             .iter_mut()
-            .filter(|host| !host.has_wrong_program)
+            .filter(|host| !host.has_wrong_binary)
             .filter_map(|host| host.process.as_mut());
-        processes.filter_map(|process| process.take_recording(&new_ring)).collect()
+        processes.filter_map(|process| process.take_or_start_recording(&new_ring)).collect()
     }
 
     /// Runs the world to the end of the scenario, or to the first violation.
@@ -330,7 +331,7 @@ impl<A: Application> World<A> {
                 return false;
             }
         }
-        !self.is_over && !self.checkers.has_failed()
+        !self.is_run_over && !self.checkers.has_failed()
     }
 
     /// Replaces the seed of all later random draws: delays, losses, the calls of clients, the latency of disks, and
@@ -347,7 +348,7 @@ impl<A: Application> World<A> {
 
     /// Handles the next event. Returns `false` if the run is over.
     pub fn step(&mut self) -> bool {
-        if self.is_over || self.checkers.has_failed() {
+        if self.is_run_over || self.checkers.has_failed() {
             return false;
         }
         let Some((at, event)) = self.queue.pop() else { return false };
@@ -370,7 +371,7 @@ impl<A: Application> World<A> {
     #[must_use]
     pub fn report(self) -> Report {
         Report {
-            effects: self.effects,
+            effects: self.fault_effects,
             marks: self.coverage,
             tally: self.checkers.tally().clone(),
             history: self.history,
@@ -436,15 +437,15 @@ impl<A: Application> World<A> {
                 self.on_connection_lost(node, process_number, address)
             }
             Event::WriteDone { node, id, .. } => self.on_write_done(node, id),
-            Event::Input { node, input, .. } => self.on_input(node, input),
+            Event::Input { node, input, .. } => self.deliver_queued_input(node, input),
             Event::DelayedRead { node, task, .. } => {
-                let result = self.run_task(node, task);
-                self.deliver(node, result);
+                let result = self.run_non_write_task(node, task);
+                self.deliver_input(node, result);
             }
             Event::UpkeepDone { node, completed, .. } => {
                 let CompletedUpkeep { task, result, input } = *completed;
                 self.on_upkeep_done(node, &task, &result);
-                self.deliver(node, input);
+                self.deliver_input(node, input);
             }
             Event::Datagram { from, to, bytes } => self.on_datagram(from, to, bytes),
             Event::GossipRequest { node, requester, question } => {
@@ -461,9 +462,9 @@ impl<A: Application> World<A> {
             Event::StartProcess { node } => self.start_process(node),
             Event::ToggleFault { fault_index, is_start } => self.toggle_fault(fault_index, is_start),
             Event::CopyDisk { fault_index } => self.copy_disk(fault_index),
-            Event::Crash { fault_index } => self.on_crash(fault_index),
+            Event::Crash { fault_index } => self.carry_out_pending_crash(fault_index),
             Event::BriefPowerLoss { node, process_number } => self.on_brief_power_loss(node, process_number),
-            Event::Forge { fault_index } => self.forge(fault_index),
+            Event::Forge { fault_index } => self.forge_and_reschedule(fault_index),
             Event::FaultStep { fault_index } => self.on_fault_step(fault_index),
             Event::RunPrograms => self.run_programs(),
             Event::ChangeVersion { node } => self.change_version(node),
@@ -472,7 +473,7 @@ impl<A: Application> World<A> {
             Event::ProposeBacklog => self.propose_backlog(),
             Event::ReplayFlights => self.replay_flights(),
             Event::CheckPhase => self.end_phase_if_done(),
-            Event::CheckEnd => self.check_end(),
+            Event::CheckEnd => self.end_run_if_done(),
         }
     }
 

@@ -9,7 +9,7 @@ use rivven_cluster::wire::{self, Decoded, Frame};
 
 use super::event::{CLIENT_HOST, Envelope, Event, Path};
 use super::links::{Departure, LinkMessage, SendOutcome};
-use super::process::Route;
+use super::process::PeerConnection;
 use super::{World, link_stream_key};
 use crate::cluster::app::Application;
 use crate::cluster::checkers::{Rule, required_level_of};
@@ -36,8 +36,8 @@ impl<A: Application> World<A> {
         let sender_id = self.configured_id(sender_host);
         // The lineage is the cluster ID and the generation.
         let lineage = self.host(sender_host).node().and_then(|running_node| running_node.lineage());
-        let route = self.host(sender_host).process.as_ref().and_then(|process| process.route(to));
-        let is_accepted = if let Some(Route { host: dialed_host, node_id: receiver_id }) = route {
+        let route = self.host(sender_host).process.as_ref().and_then(|process| process.connection_to(to));
+        let is_accepted = if let Some(PeerConnection { host: dialed_host, node_id: receiver_id }) = route {
             match self.receiving_host(dialed_host, receiver_id, &message) {
                 Some(receiving_host) => {
                     let path = Path { from: sender_host, to: receiving_host };
@@ -61,7 +61,7 @@ impl<A: Application> World<A> {
         let kbits_per_second = self.scenario.shape.link_kbits;
         let is_unlimited = kbits_per_second == 0;
         if is_unlimited {
-            self.on_departure(path, self.now, link_message);
+            self.deliver_or_drop(path, self.now, link_message);
             return true;
         }
         let Path { from, to } = path;
@@ -69,7 +69,7 @@ impl<A: Application> World<A> {
         let runs_old_release = from != CLIENT_HOST && self.runs_old_release(from);
         let link = self.links.entry(path).or_default();
         match link.send(self.now, kbits_per_second, link_message) {
-            SendOutcome::Leaves(Departure { at, message }) => self.on_departure(path, at, message),
+            SendOutcome::Leaves(Departure { at, message }) => self.deliver_or_drop(path, at, message),
             SendOutcome::Waits { slot_at } => {
                 reachable!(self.coverage, LinkQueued);
                 if let Some(at) = slot_at {
@@ -102,7 +102,7 @@ impl<A: Application> World<A> {
     pub(super) fn on_link_free(&mut self, path: Path) {
         let slot = self.links.entry(path).or_default().fill_slot(self.now);
         for Departure { at, message } in slot.departures {
-            self.on_departure(path, at, message);
+            self.deliver_or_drop(path, at, message);
         }
         if let Some(at) = slot.next_slot_at {
             self.queue.push(at, Event::LinkFree { path });
@@ -119,8 +119,8 @@ impl<A: Application> World<A> {
         for path in [Path { from: host_number, to: CLIENT_HOST }, Path { from: CLIENT_HOST, to: host_number }]
         {
             let Some(link) = self.links.get_mut(&path) else { continue };
-            for Departure { at, message } in link.flush(deadline) {
-                self.on_departure(path, at, message);
+            for Departure { at, message } in link.flush_log_lane(deadline) {
+                self.deliver_or_drop(path, at, message);
             }
         }
     }
@@ -143,12 +143,12 @@ impl<A: Application> World<A> {
     }
 
     /// Decides whether a message is delivered, lost, damaged or duplicated. Its last byte leaves at `leaves_at`.
-    fn on_departure(&mut self, path: Path, leaves_at: u64, link_message: LinkMessage) {
+    fn deliver_or_drop(&mut self, path: Path, leaves_at: u64, link_message: LinkMessage) {
         let Path { from, to } = path;
         let LinkMessage::BetweenNodes(envelope, message) = link_message else {
             return self.deliver_client_message(path, leaves_at, link_message);
         };
-        let outcome = self.decide_outcome(from, to, || length_of(&message));
+        let outcome = self.decide_outcome(from, to, || encoded_length(&message));
         let NetworkOutcome::Delivered {
             delay: delay_micros,
             overtakes: may_reorder,
@@ -176,12 +176,12 @@ impl<A: Application> World<A> {
                 Event::Message { envelope, to, message: message.clone() },
             );
         }
-        let arrives_at = self.arrivals.schedule((Host(from), Host(to)), earliest_arrival, may_reorder);
+        let arrives_at = self.arrival_order.schedule((Host(from), Host(to)), earliest_arrival, may_reorder);
         self.queue.push(arrives_at, Event::Message { envelope, to, message });
     }
 
     /// Returns the arrival time of a packet of a stream, or `None` if it is lost. QUIC hides damage and duplication.
-    pub(super) fn arrival_time(
+    pub(super) fn schedule_stream_packet(
         &mut self,
         Path { from, to }: Path,
         leaves_at: u64,
@@ -192,7 +192,7 @@ impl<A: Application> World<A> {
                 delay: delay_micros, overtakes: may_reorder, damage: None, ..
             } => {
                 let earliest_arrival = leaves_at + delay_micros * MICROSECOND;
-                Some(self.arrivals.schedule((Host(from), Host(to)), earliest_arrival, may_reorder))
+                Some(self.arrival_order.schedule((Host(from), Host(to)), earliest_arrival, may_reorder))
             }
             // QUIC drops a damaged packet.
             NetworkOutcome::Delivered { .. } | NetworkOutcome::Dropped(_) => None,
@@ -210,7 +210,7 @@ impl<A: Application> World<A> {
         let length = if needs_length { length() } else { 0 };
         let from = Host(from);
         let to = Host(to);
-        let outcome = self.network_faults.decide_outcome(from, to, length, self.now, &mut self.effects);
+        let outcome = self.network_faults.decide_outcome(from, to, length, self.now, &mut self.fault_effects);
         self.trace.record(self.now, &Record::Message { from, to, fate: outcome });
         outcome
     }
@@ -227,7 +227,7 @@ impl<A: Application> World<A> {
         if required_level > supported_level {
             // The receiver cannot decode the message and drops it. The checkers still see it, to blame the sender.
             if self.host(receiving_host).process.is_some() {
-                self.checkers.on_input(self.roster.id(receiving_host), &input);
+                self.checkers.on_input(self.roster.node_id_on(receiving_host), &input);
             }
             return;
         }
@@ -240,7 +240,7 @@ impl<A: Application> World<A> {
             process.announced_lineage = lineage;
             self.pass_input(receiving_host, Input::peer_lineage(node_id(receiver), lineage));
         }
-        self.deliver(receiving_host, input);
+        self.deliver_input(receiving_host, input);
     }
 
     /// Dials a peer. If the path works in both directions and the peer runs, the node learns the ID of the peer.
@@ -251,20 +251,22 @@ impl<A: Application> World<A> {
         if !is_still_dialing {
             return;
         }
-        let reached_host = self.dialed_host(host_number, address.node);
+        let reached_host = self.dialed_host(host_number, address.host);
         let now = self.now;
         // If no host is reached, the handshake is still sent toward the named host.
-        let peer_host = reached_host.unwrap_or(address.node);
+        let peer_host = reached_host.unwrap_or(address.host);
         let is_listening = reached_host.is_some()
             && self.host(peer_host).process.is_some()
             && !self.host(peer_host).is_paused;
         // The packets of a handshake fit the MTU of every path.
         let handshake_length = || 0;
         let works_both_ways = self
-            .arrival_time(Path { from: host_number, to: peer_host }, now, handshake_length)
+            .schedule_stream_packet(Path { from: host_number, to: peer_host }, now, handshake_length)
             .is_some()
-            && self.arrival_time(Path { from: peer_host, to: host_number }, now, handshake_length).is_some();
-        if !is_listening || !works_both_ways || !self.names.resolves(address) {
+            && self
+                .schedule_stream_packet(Path { from: peer_host, to: host_number }, now, handshake_length)
+                .is_some();
+        if !is_listening || !works_both_ways || !self.dns.resolves(address) {
             let delay = self.random_delay(link_stream_key(host_number, peer_host), REDIAL_DELAY_MILLIS);
             self.queue.push(now + delay, Event::Dial { node: host_number, process_number, address });
             return;
@@ -274,14 +276,14 @@ impl<A: Application> World<A> {
         let previous_id = process.connections.insert(address, peer_id);
         if previous_id.is_some_and(|previous_id| previous_id != peer_id) {
             // Another node has taken over the address.
-            self.pass_input(host_number, link_down(address));
+            self.pass_input(host_number, link_down_input(address));
         }
         if address.is_alias() {
-            self.count_effect_of_kind(FaultKind::TwoNames);
+            self.record_effect_of_kind(FaultKind::TwoNames);
         }
-        self.deliver(
+        self.deliver_input(
             host_number,
-            Input::Link { name: address.name(), state: LinkState::Up { node: node_id(peer_id) } },
+            Input::Link { name: address.to_peer_name(), state: LinkState::Up { node: node_id(peer_id) } },
         );
     }
 
@@ -290,7 +292,7 @@ impl<A: Application> World<A> {
         let Some(process) = &mut self.host(host_number).process else { return };
         process.dialed_addresses.insert(address);
         let process_number = process.number;
-        let delay = self.random_delay(link_stream_key(host_number, address.node), DIAL_DELAY_MILLIS);
+        let delay = self.random_delay(link_stream_key(host_number, address.host), DIAL_DELAY_MILLIS);
         self.queue.push(self.now + delay, Event::Dial { node: host_number, process_number, address });
     }
 
@@ -304,29 +306,29 @@ impl<A: Application> World<A> {
 
     /// Tells a node that its connection to a peer is lost, and schedules a redial.
     pub(super) fn on_connection_lost(&mut self, host_number: u64, process_number: u64, address: Address) {
-        let peer_host = address.node;
-        if self.host(peer_host).process.is_some() && self.names.resolves(address) {
+        let peer_host = address.host;
+        if self.host(peer_host).process.is_some() && self.dns.resolves(address) {
             // The peer has restarted, and the node has dialed it again since.
             return;
         }
         if let Some(process) = &mut self.host(host_number).process {
             process.connections.remove(&address);
         }
-        self.deliver(host_number, link_down(address));
+        self.deliver_input(host_number, link_down_input(address));
         let delay = self.random_delay(link_stream_key(host_number, peer_host), REDIAL_DELAY_MILLIS);
         self.queue.push(self.now + delay, Event::Dial { node: host_number, process_number, address });
     }
 }
 
-pub(super) fn link_down(address: Address) -> Input {
+pub(super) fn link_down_input(address: Address) -> Input {
     Input::Link {
-        name: address.name(),
+        name: address.to_peer_name(),
         state: LinkState::Down { reason: "the connection was lost".to_owned() },
     }
 }
 
 /// Returns the length of the encoded message in bytes. One that cannot be encoded counts as too long for any path.
-fn length_of(message: &Message) -> usize {
+fn encoded_length(message: &Message) -> usize {
     Frame::Message(message.clone()).encode().map_or(usize::MAX, |bytes| bytes.len())
 }
 

@@ -32,7 +32,7 @@ impl<A: Application> World<A> {
     }
 
     /// Passes an input to a node, and completes its step.
-    pub(super) fn deliver(&mut self, node: u64, input: impl Into<DriverInput>) {
+    pub(super) fn deliver_input(&mut self, node: u64, input: impl Into<DriverInput>) {
         self.pass_input(node, input);
         self.complete_step(node);
     }
@@ -46,7 +46,7 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Passes an input to a node, if it runs. Unlike [`deliver`](Self::deliver), it does not complete the step.
+    /// Passes an input to a node, if it runs. Unlike [`deliver_input`](Self::deliver_input), it does not complete the step.
     pub(super) fn pass_input(&mut self, node: u64, input: impl Into<DriverInput>) {
         self.pass_driver_input(node, input.into());
     }
@@ -57,7 +57,7 @@ impl<A: Application> World<A> {
         let host = &mut self.hosts[index_of(node)];
         let local_now = host.clock.local_time(world_now);
         let Some(process) = &mut host.process else { return };
-        if let Some(input) = driver_input.observed() {
+        if let Some(input) = driver_input.observed_input() {
             // `HandOver` requests a leadership transfer.
             let is_transfer_request = matches!(
                 input,
@@ -66,7 +66,7 @@ impl<A: Application> World<A> {
             if is_transfer_request {
                 self.last_transfer_request_at = world_now;
             }
-            self.checkers.on_input(self.roster.id(node), input);
+            self.checkers.on_input(self.roster.node_id_on(node), input);
             self.trace.record(world_now, &Record::Input { node, now: local_now.as_nanos(), input });
         }
         process.handle(local_now, driver_input);
@@ -87,7 +87,7 @@ impl<A: Application> World<A> {
         // A drift has had an effect once a timer has fired by the drifting clock.
         if let Some(fault_index) = host.clock_drift_fault_index {
             let fault_window = &self.scenario.faults[fault_index];
-            self.effects.record(fault_window.id, fault_window.fault.kind());
+            self.fault_effects.record(fault_window.id, fault_window.fault.kind());
         }
     }
 
@@ -98,7 +98,7 @@ impl<A: Application> World<A> {
         let mut output_count = 0;
         loop {
             while let Some(action) = self.host(node).process.as_mut().and_then(Process::poll) {
-                if action.has_output() {
+                if action.has_observed_output() {
                     output_count += 1;
                 }
                 self.carry_out_action(node, action, &mut unreachable_peer_ids);
@@ -163,7 +163,7 @@ impl<A: Application> World<A> {
             // The node has no further output for now, which its flight recorder must learn.
             DriverAction::Settled => {
                 if let Some(process) = &mut self.host(node).process {
-                    process.record_settled();
+                    process.record_outputs_drained();
                 }
             }
         }
@@ -181,7 +181,7 @@ impl<A: Application> World<A> {
     /// Passes an output to the checkers, the coverage marks and the trace.
     fn observe_output(&mut self, node: u64, output: &Output) {
         self.host(node).has_partition_output |= concerns_partitions(output);
-        self.checkers.on_output(self.roster.id(node), output);
+        self.checkers.on_output(self.roster.node_id_on(node), output);
         self.coverage.observe(node, output);
         self.trace.record(self.now, &Record::Output { node, output });
     }
@@ -203,7 +203,7 @@ impl<A: Application> World<A> {
             Output::Reply { id, reply } => self.send_reply(node, id, reply),
             Output::Dial(name) => self.schedule_dial(node, Address::of(&name)),
             Output::HangUp(name) => self.hang_up(node, Address::of(&name)),
-            Output::Gossip(output) => self.carry_out_gossip(node, output),
+            Output::Gossip(output) => self.carry_out_gossip_output(node, output),
             // The node's Raft role, term or leader has changed.
             Output::Event(NodeEvent::Standing(soft_state)) => {
                 if soft_state.role == Role::Leader {
@@ -212,10 +212,10 @@ impl<A: Application> World<A> {
             }
             // Gossip has detected two hosts with one node ID.
             Output::Event(NodeEvent::Gossip(swim::Event::IdConflict(_) | swim::Event::Fenced)) => {
-                self.count_effect_of_kind(FaultKind::Clone);
+                self.record_effect_of_kind(FaultKind::Clone);
             }
             Output::Event(NodeEvent::SnapshotUnreadable { .. }) => {
-                self.count_effect(node, FaultKind::FailingRestore)
+                self.record_effect(node, FaultKind::FailingRestore)
             }
             Output::Event(NodeEvent::SnapshotRepaired { at: index, .. }) => {
                 reachable!(self.coverage, SnapshotRepaired);
@@ -243,15 +243,15 @@ impl<A: Application> World<A> {
             if let Some(running_node) = host.node()
                 && let Some(lease) = running_node.read_lease(host.clock.local_time(self.now))
             {
-                leases.push((self.roster.id(holder), lease));
+                leases.push((self.roster.node_id_on(holder), lease));
             }
         }
-        self.checkers.check_election_against_leases(self.roster.id(node), term, &leases);
+        self.checkers.check_election_against_leases(self.roster.node_id_on(node), term, &leases);
     }
 
     /// Sets the timer for the next deadline of a node, or ends its process if it has halted or shut down.
     fn schedule_timer_or_stop(&mut self, node: u64) {
-        if let Some(halt) = self.host(node).process.as_ref().and_then(Process::halted).cloned() {
+        if let Some(halt) = self.host(node).process.as_ref().and_then(Process::halt_reason).cloned() {
             return self.on_halted(node, &halt);
         }
         let has_shut_down = self.try_finish_shutdown(node);

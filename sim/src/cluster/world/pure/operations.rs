@@ -20,7 +20,7 @@ use crate::cluster::app::Application;
 use crate::cluster::checkers::Exemption;
 use crate::cluster::storage::offline::SurvivorState;
 use crate::cluster::world::database::Binary;
-use crate::cluster::world::hosts::clock::wall_at;
+use crate::cluster::world::hosts::clock::wall_clock_at;
 use crate::cluster::world::identities::{node_id, store_owner};
 use crate::kit::faults::{Fault, FaultKind, Window};
 use crate::kit::runtime::MILLISECOND;
@@ -73,7 +73,7 @@ impl<A: Application> World<A> {
                 host.old_database_image = host.disk.database.image();
             }
             // Some nodes now know their peers by a second DNS name.
-            Fault::TwoNames => self.names.use_aliases = true,
+            Fault::TwoNames => self.dns.use_aliases = true,
             Fault::Relocation => {
                 for node in 1..=self.scenario.shape.nodes {
                     self.kill_and_keep_down(node);
@@ -88,11 +88,11 @@ impl<A: Application> World<A> {
         match &window.fault {
             Fault::Recovery { node } if self.forced_recoveries.contains(&fault_index) => {
                 self.kill_process(*node);
-                let wall_clock = wall_at(self.now);
+                let wall_clock = wall_clock_at(self.now);
                 let binary = Binary { app: &self.app, release: self.installed_app_release(*node) };
-                if !self.hosts[index_of(*node)].disk.can_continue_alone(binary, &store_owner(*node)) {
-                    self.checkers.exempt(Exemption::SurvivorLacksState);
-                    self.is_over = true;
+                if !self.hosts[index_of(*node)].disk.can_survive_recovery(binary, &store_owner(*node)) {
+                    self.checkers.record_exemption(Exemption::SurvivorLacksState);
+                    self.is_run_over = true;
                     return;
                 }
                 let survivor_state = self.host(*node).disk.force_recovery(&store_owner(*node), wall_clock);
@@ -103,7 +103,7 @@ impl<A: Application> World<A> {
                 let Some(backup) = self.backups.remove(&fault_index) else { return };
                 self.retire_all_except(*node);
                 self.kill_process(*node);
-                let wall_clock = wall_at(self.now);
+                let wall_clock = wall_clock_at(self.now);
                 let binary = Binary { app: &self.app, release: self.installed_app_release(*node) };
                 let disk = &mut self.hosts[index_of(*node)].disk;
                 let survivor_state =
@@ -123,11 +123,11 @@ impl<A: Application> World<A> {
             }
             Fault::WrongFounder { node, .. } => self.correct_initial_member(*node, window),
             // The run ends if the fault had an effect, that is, if the disk was replaced.
-            Fault::SplitBrain { .. } => self.is_over = self.effects.had_effect(window.id),
-            Fault::TwoNames => self.names.use_aliases = false,
+            Fault::SplitBrain { .. } => self.is_run_over = self.fault_effects.had_effect(window.id),
+            Fault::TwoNames => self.dns.use_aliases = false,
             Fault::Relocation => {
-                self.names.have_moved = true;
-                self.effects.record(window.id, FaultKind::Relocation);
+                self.dns.are_nodes_relocated = true;
+                self.fault_effects.record(window.id, FaultKind::Relocation);
                 for node in 1..=self.scenario.shape.nodes {
                     self.host(node).is_kept_down = false;
                     self.start_soon(node);
@@ -155,7 +155,7 @@ impl<A: Application> World<A> {
                         self.backups.insert(fault_index, backup);
                     }
                     Some(Err(error)) => self.checkers.on_operation_failure(*node, &error),
-                    None => self.checkers.exempt(Exemption::SurvivorLacksState),
+                    None => self.checkers.record_exemption(Exemption::SurvivorLacksState),
                 }
                 self.start_soon(*node);
             }
@@ -211,13 +211,13 @@ impl<A: Application> World<A> {
         let disk = &mut self.hosts[index_of(node)].disk;
         let recovered = survivor_state.and_then(|survivor_state| {
             // `Some` if the database has contents that a replay of the log would not produce.
-            let database_contents = disk.rows_not_from_log(binary, &survivor_state)?;
+            let database_contents = disk.contents_not_from_log(binary, &survivor_state)?;
             let recovered_state = disk.read_durable(&store_owner(node))?;
             Ok((database_contents, survivor_state, recovered_state))
         });
         match recovered {
             Ok((database_contents, survivor_state, recovered_state)) => {
-                self.effects.record(window.id, window.fault.kind());
+                self.fault_effects.record(window.id, window.fault.kind());
                 // Some of the lost nodes may run again beside the new cluster.
                 self.restart_lost_nodes(node, &survivor_state.durable);
                 self.checkers.adopt_survivor_database(&self.app, database_contents, &recovered_state);
@@ -251,7 +251,7 @@ impl<A: Application> World<A> {
             self.host(node).disk.wipe();
             self.checkers.on_disk_wiped(node);
         }
-        self.effects.record(window.id, window.fault.kind());
+        self.fault_effects.record(window.id, window.fault.kind());
         self.start_soon(node);
     }
 
@@ -266,7 +266,7 @@ impl<A: Application> World<A> {
     /// Returns the node ID that a host uses. A clone uses the ID of its original, although the checkers know it by the
     /// number of the spare host.
     pub(super) fn configured_id(&self, host: u64) -> u64 {
-        self.roster.id(self.original_host(host))
+        self.roster.node_id_on(self.original_host(host))
     }
 
     /// Stops a node, clones its host and starts both copies. Both vote under one ID, which Raft does not
@@ -278,8 +278,8 @@ impl<A: Application> World<A> {
         let last_process_number = self.host(node).last_process_number;
         let database_image = self.host(node).disk.database.image();
         let spare = self.host(spare_host);
-        spare.disk.replace(disk_image);
-        spare.disk.database.replace(database_image);
+        spare.disk.load_image(disk_image);
+        spare.disk.database.replace_contents(database_image);
         spare.last_process_number = last_process_number;
         self.roster.enable(spare_host);
         self.cloned_host = Some(node);
@@ -290,9 +290,9 @@ impl<A: Application> World<A> {
     }
 
     /// Records that the first fault of this kind had an effect. Use it for kinds of which a plan has at most one.
-    pub(super) fn count_effect_of_kind(&mut self, kind: FaultKind) {
+    pub(super) fn record_effect_of_kind(&mut self, kind: FaultKind) {
         if let Some(window) = self.scenario.faults.iter().find(|window| window.fault.kind() == kind) {
-            self.effects.record(window.id, kind);
+            self.fault_effects.record(window.id, kind);
         }
     }
 }

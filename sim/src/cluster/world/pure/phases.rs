@@ -12,7 +12,7 @@ use super::event::Event;
 use super::host::Host;
 use super::process::Process;
 use crate::cluster::app::Application;
-use crate::cluster::checkers::databases::Contents;
+use crate::cluster::checkers::databases::DatabaseContents;
 use crate::cluster::observe::coverage::Mark;
 use crate::cluster::world::phases::CHECK_INTERVAL_MILLIS;
 use crate::kit::runtime::MILLISECOND;
@@ -21,7 +21,7 @@ impl<A: Application> World<A> {
     /// Ends the current quiet phase early if the cluster has served its clients for long enough, and schedules the next
     /// check.
     pub(super) fn end_phase_if_done(&mut self) {
-        self.handle_awaited_state_transfer();
+        self.handle_quorum_awaiting_state();
         self.unblock_bootstrap();
         let now_millis = self.now / MILLISECOND;
         let shape = &mut self.scenario.shape;
@@ -29,12 +29,18 @@ impl<A: Application> World<A> {
             return;
         }
         let planned_quorum_until = shape.quorum_until;
-        self.phases.advance(shape, now_millis, &self.history, &self.workload, &mut self.checkers);
-        // `advance` ends a phase by moving its end in `shape` to the current time.
+        self.phases.end_quiet_phase_if_done(
+            shape,
+            now_millis,
+            &self.history,
+            &self.workload,
+            &mut self.checkers,
+        );
+        // `end_quiet_phase_if_done` ends a phase by moving its end in `shape` to the current time.
         let has_workload_ended = shape.work_until == now_millis;
         if has_workload_ended {
             self.wake_clients();
-            self.check_end();
+            self.end_run_if_done();
             return;
         }
         let has_minority_phase_ended_early = shape.quorum_until < planned_quorum_until;
@@ -58,8 +64,8 @@ impl<A: Application> World<A> {
 
     /// Ends the run if every client has its answer and every node that is not lost has caught up. Otherwise schedules the
     /// next check.
-    pub(super) fn check_end(&mut self) {
-        self.handle_awaited_state_transfer();
+    pub(super) fn end_run_if_done(&mut self) {
+        self.handle_quorum_awaiting_state();
         let now_millis = self.now / MILLISECOND;
         let shape = &self.scenario.shape;
         if now_millis < shape.work_until {
@@ -67,26 +73,27 @@ impl<A: Application> World<A> {
             return;
         }
         let are_clients_idle = self.clients.iter().all(|client| client.worker.is_idle());
-        if self.try_end(are_clients_idle) {
-            self.finish();
+        if self.check_run_can_end(are_clients_idle) {
+            self.finish_run();
         } else {
             self.queue.push(self.now + CHECK_INTERVAL_MILLIS * MILLISECOND, Event::CheckEnd);
         }
     }
 
     /// Checks all nodes once more, and returns whether the run can end.
-    fn try_end(&mut self, are_clients_idle: bool) -> bool {
+    fn check_run_can_end(&mut self, are_clients_idle: bool) -> bool {
         for host_number in self.roster.hosts() {
             // Force the check to include the partitions, although the node has taken no step.
             self.host(host_number).has_partition_output = true;
             let output_count = 0;
             self.check_node(host_number, output_count);
         }
-        let remaining_nodes = self.roster.remaining_nodes(&self.scenario, &self.effects, &self.checkers);
+        let remaining_nodes =
+            self.roster.remaining_node_ids(&self.scenario, &self.fault_effects, &self.checkers);
         let are_all_running = remaining_nodes.is_subset(&self.running_node_ids().collect());
         // A node that lacks the application's state fetches it from a peer.
         let fetching_nodes = || self.hosts.iter().filter_map(Host::node).filter(|node| node.lacks_state());
-        self.checkers.fetched_bytes =
+        self.checkers.fetched_state_bytes =
             fetching_nodes().filter_map(|node| node.health().state_bytes_fetched).sum();
         let have_programs_ended = self.programs.is_none();
         let is_work_done = are_clients_idle && have_programs_ended;
@@ -97,9 +104,9 @@ impl<A: Application> World<A> {
         let have_lost_nodes_stopped = self.check_lost_nodes_stopped();
         let is_all_done = have_lost_nodes_stopped && is_cluster_settled;
         // With `Fault::Decay`, this damages the snapshots once. The run waits until all damage is repaired.
-        self.decay_after_workload();
+        self.damage_snapshots_after_workload();
         self.checkers.set_unrepaired_damage(self.describe_unrepaired_store(&remaining_nodes));
-        self.phases.try_end(
+        self.phases.try_end_run(
             &self.scenario.shape,
             self.now / MILLISECOND,
             &remaining_nodes,
@@ -108,8 +115,8 @@ impl<A: Application> World<A> {
         )
     }
 
-    fn finish(&mut self) {
-        self.is_over = true;
+    fn finish_run(&mut self) {
+        self.is_run_over = true;
         self.compare_states();
         self.check_log_sizes();
         let linearizability_result =
@@ -117,22 +124,23 @@ impl<A: Application> World<A> {
         // An error means that the search has reached its step limit. A violation is recorded in the checkers.
         self.is_linearizability_undecided = linearizability_result.is_err();
         let processes = self.hosts.iter().filter_map(|host| host.process.as_ref());
-        self.coverage.hit_many(Mark::ReadByLease, processes.map(Process::reads_by_lease).sum());
+        self.coverage.hit_many(Mark::ReadByLease, processes.map(Process::lease_read_count).sum());
     }
 
     /// Checks that the remaining nodes have equal states if they have applied the same entries.
     fn compare_states(&mut self) {
-        let remaining_nodes = self.roster.remaining_nodes(&self.scenario, &self.effects, &self.checkers);
+        let remaining_nodes =
+            self.roster.remaining_node_ids(&self.scenario, &self.fault_effects, &self.checkers);
         let mut states = SortedMap::new();
         for (host_number, host) in (1..).zip(&self.hosts) {
-            let node_id = self.roster.id(host_number);
+            let node_id = self.roster.node_id_on(host_number);
             if remaining_nodes.contains(&node_id)
                 && let Some(node) = host.node()
                 && let Some(indexes) = node.indexes()
             {
                 let state_machine = node.state_machine();
                 let snapshot = state_machine.snapshot();
-                let database_contents = Contents::of(state_machine);
+                let database_contents = DatabaseContents::of(state_machine);
                 let state = (snapshot, database_contents, node.cluster_state());
                 states.insert(node_id, (indexes.applied, state));
             }

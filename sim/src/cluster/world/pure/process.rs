@@ -24,7 +24,7 @@ use rivven_cluster::swim::CallId;
 use rivven_cluster::time::Instant;
 use rivven_cluster::wire::codec;
 
-use super::claims::Claims;
+use super::claims::PartitionRequestTracker;
 use super::event::{Attempt, Requester};
 use super::interface::{DrivenNode, DriverAction, DriverInput};
 use crate::cluster::app::{Application, Executed, Recorded, SessionEnd};
@@ -53,7 +53,7 @@ struct OldReleaseNode {
 }
 
 /// A connection over which a process can reach a peer.
-pub(super) struct Route {
+pub(super) struct PeerConnection {
     /// Number of the host that the process has dialed.
     pub(super) host: u64,
     /// ID of the node that has answered.
@@ -70,9 +70,9 @@ pub(super) struct Process<M> {
     /// Ring buffer of the flight recorder, with the latest inputs and outputs. `None` until a recording is requested.
     flight_recorder: Option<Ring>,
     /// Clients that wait for an answer, by request.
-    pub(super) requests: SortedMap<RequestId, Attempt>,
+    pub(super) client_attempts: SortedMap<RequestId, Attempt>,
     /// What the checkers need to know about the pending requests to partitions, in order to check their answers.
-    pub(super) claims: Claims,
+    pub(super) partition_requests: PartitionRequestTracker,
     /// The sender of requests that the world has last announced to the node, as the QUIC server does.
     pub(super) announced_sender: Option<Sender>,
     /// The lineage (cluster ID and generation) of a peer that the world has last announced to the node.
@@ -87,7 +87,7 @@ pub(super) struct Process<M> {
     /// Gossip requests that the node has not responded to.
     pub(super) gossip_requests: SortedMap<CallId, Requester>,
     /// ID of the last gossip request that has arrived.
-    last_call_id: u64,
+    last_gossip_call_id: u64,
     /// Addresses that the process wants to be connected to.
     pub(super) dialed_addresses: BTreeSet<Address>,
     /// Addresses that the process is connected to, with the ID of the node there.
@@ -150,8 +150,8 @@ impl<M: StateMachine> Process<M> {
             number,
             running_node,
             flight_recorder: None,
-            requests: SortedMap::new(),
-            claims: Claims::default(),
+            client_attempts: SortedMap::new(),
+            partition_requests: PartitionRequestTracker::default(),
             announced_sender: None,
             announced_lineage: None,
             job: None,
@@ -159,7 +159,7 @@ impl<M: StateMachine> Process<M> {
             shutdown_deadline: None,
             last_request_id: RequestId::default(),
             gossip_requests: SortedMap::new(),
-            last_call_id: 0,
+            last_gossip_call_id: 0,
             dialed_addresses: BTreeSet::new(),
             connections: SortedMap::new(),
             next_timer_at: None,
@@ -197,7 +197,7 @@ impl<M: StateMachine> Process<M> {
     }
 
     /// Ends the process. Returns its files if it runs an earlier release. If `is_write_lost`, they lack the last write.
-    pub(super) fn into_files(self, is_write_lost: bool) -> Option<Files> {
+    pub(super) fn into_old_release_files(self, is_write_lost: bool) -> Option<Files> {
         match self.running_node {
             RunningNode::Current(_) => None,
             RunningNode::OldRelease(old_node) => {
@@ -216,7 +216,7 @@ impl<M: StateMachine> Process<M> {
         }
     }
 
-    pub(super) fn halted(&self) -> Option<&Halt> {
+    pub(super) fn halt_reason(&self) -> Option<&Halt> {
         match &self.running_node {
             RunningNode::Current(driven) => match &driven.stop_result {
                 Some(Err(halt)) => Some(halt),
@@ -263,7 +263,16 @@ impl<M: StateMachine> Process<M> {
         let to_replica_state = |replica: &protocol::Replica| {
             let protocol::Replica { id, leads, high_watermark, durable, start, min_in_sync } = *replica;
             let min_in_sync = to_usize(min_in_sync);
-            (id, ReplicaState { leads, high_watermark, durable, start, min_in_sync })
+            (
+                id,
+                ReplicaState {
+                    leader_epoch: leads,
+                    high_watermark,
+                    durable_end: durable,
+                    log_start: start,
+                    min_in_sync,
+                },
+            )
         };
         old_node.response.replicas.iter().map(to_replica_state).collect()
     }
@@ -296,33 +305,35 @@ impl<M: StateMachine> Process<M> {
     }
 
     /// Returns the number of reads that the node has confirmed by a lease.
-    pub(super) fn reads_by_lease(&self) -> u64 {
+    pub(super) fn lease_read_count(&self) -> u64 {
         self.node().map_or(0, |node| node.status().stats.reads_by_lease)
     }
 
     /// Returns a connection to a peer, if the process has any.
-    pub(super) fn route(&self, to: &Peer) -> Option<Route> {
-        let mut connections =
-            self.connections.iter().map(|(address, node_id)| Route { host: address.node, node_id: *node_id });
+    pub(super) fn connection_to(&self, to: &Peer) -> Option<PeerConnection> {
+        let mut connections = self
+            .connections
+            .iter()
+            .map(|(address, node_id)| PeerConnection { host: address.host, node_id: *node_id });
         match to {
             // A minimal driver takes the last of several connections, and other drivers take the first.
             Peer::Node(id) if self.has_minimal_driver => {
                 connections.rfind(|connection| connection.node_id == id.value())
             }
             Peer::Node(id) => connections.find(|connection| connection.node_id == id.value()),
-            Peer::Address(name) => connections.find(|connection| connection.host == Address::of(name).node),
+            Peer::Address(name) => connections.find(|connection| connection.host == Address::of(name).host),
         }
     }
 
     pub(super) fn handle(&mut self, now: Instant, driver_input: DriverInput) {
         if let Some(recorder) = &mut self.flight_recorder
-            && let Some(input) = driver_input.observed()
+            && let Some(input) = driver_input.observed_input()
         {
             recorder.input(now, input);
         }
         match (&mut self.running_node, driver_input) {
             (RunningNode::Current(_), driver_input) => {
-                self.with_node(|driven| driven.handle(now, driver_input))
+                self.call_node(|driven| driven.handle(now, driver_input))
             }
             (RunningNode::OldRelease(old_node), DriverInput::Plain(input)) => {
                 let response = old_node.child.handle(now, input);
@@ -339,7 +350,7 @@ impl<M: StateMachine> Process<M> {
             recorder.timeout(now);
         }
         match &mut self.running_node {
-            RunningNode::Current(_) => self.with_node(|driven| driven.node.handle_timeout(now)),
+            RunningNode::Current(_) => self.call_node(|driven| driven.node.handle_timeout(now)),
             RunningNode::OldRelease(old_node) => {
                 let response = old_node.child.handle_timeout(now);
                 old_node.response.merge(response);
@@ -353,9 +364,9 @@ impl<M: StateMachine> Process<M> {
         }
         // The recorder is moved out of `self` while the node is polled, so that both can be borrowed.
         let Some(mut recorder) = self.flight_recorder.take() else {
-            return self.with_node(|driven| driven.poll(|_| {}));
+            return self.call_node(|driven| driven.poll(|_| {}));
         };
-        let action = self.with_node(|driven| driven.poll(|output| recorder.output(output)));
+        let action = self.call_node(|driven| driven.poll(|output| recorder.output(output)));
         self.flight_recorder = Some(recorder);
         action
     }
@@ -367,7 +378,7 @@ impl<M: StateMachine> Process<M> {
     }
 
     /// Tells the flight recorder that the node has no further output.
-    pub(super) fn record_settled(&mut self) {
+    pub(super) fn record_outputs_drained(&mut self) {
         if let RunningNode::Current(driven) = &self.running_node
             && let Some(recorder) = &mut self.flight_recorder
         {
@@ -386,7 +397,7 @@ impl<M: StateMachine> Process<M> {
     }
 
     /// Ends the node, and returns the last task of its store.
-    pub(super) fn finish(self) -> Option<StoreTask> {
+    pub(super) fn into_last_store_task(self) -> Option<StoreTask> {
         let RunningNode::Current(driven) = self.running_node else { return None };
         Some(driven.node.finish())
     }
@@ -417,7 +428,7 @@ impl<M: StateMachine> Process<M> {
 
     /// Returns the recording of the latest inputs and outputs. Starts to record if the process was not recorded
     /// before.
-    pub(super) fn take_recording(&mut self, new_ring: impl FnOnce() -> Ring) -> Option<Tape> {
+    pub(super) fn take_or_start_recording(&mut self, new_ring: impl FnOnce() -> Ring) -> Option<Tape> {
         let RunningNode::Current(driven) = &self.running_node else { return None };
         let recorder = self.flight_recorder.get_or_insert_with(new_ring);
         let tape = recorder.take(Reason::Asked);
@@ -430,7 +441,7 @@ impl<M: StateMachine> Process<M> {
     ///
     /// The state machine is told that it is on the node's task meanwhile, so that it can report calls that should be
     /// offloaded.
-    fn with_node<T: Default>(&mut self, call: impl FnOnce(&mut DrivenNode<Recorded<M>>) -> T) -> T {
+    fn call_node<T: Default>(&mut self, call: impl FnOnce(&mut DrivenNode<Recorded<M>>) -> T) -> T {
         let RunningNode::Current(driven) = &mut self.running_node else { return T::default() };
         // Discard the effort that other nodes have counted on this thread.
         let _ = effort::take();
@@ -447,17 +458,17 @@ impl<M: StateMachine> Process<M> {
     }
 
     /// Assigns an ID to the request of a client and records who waits for the answer.
-    pub(super) fn admit_request(&mut self, attempt: Attempt) -> RequestId {
+    pub(super) fn register_request(&mut self, attempt: Attempt) -> RequestId {
         self.last_request_id = self.last_request_id.next();
-        self.requests.insert(self.last_request_id, attempt);
+        self.client_attempts.insert(self.last_request_id, attempt);
         self.last_request_id
     }
 
     /// Assigns an ID to a gossip request and records its sender.
-    pub(super) fn admit_gossip_request(&mut self, requester: Requester) -> CallId {
-        self.last_call_id += 1;
-        self.gossip_requests.insert(CallId(self.last_call_id), requester);
-        CallId(self.last_call_id)
+    pub(super) fn register_gossip_request(&mut self, requester: Requester) -> CallId {
+        self.last_gossip_call_id += 1;
+        self.gossip_requests.insert(CallId(self.last_gossip_call_id), requester);
+        CallId(self.last_gossip_call_id)
     }
 }
 

@@ -24,7 +24,7 @@ use tokio::time::{Instant, advance, sleep_until};
 
 use super::event::{Attempt, FIRST_PROGRAM_CLIENT};
 use crate::cluster::workload::actor::WorkloadEnvironment;
-use crate::cluster::world::identities::{Holder, credentials, node_id};
+use crate::cluster::world::identities::{CertificateHolder, credentials, node_id};
 use crate::cluster::world::names::{Address, Names};
 
 /// Timeout of the client through which a joining node enrolls.
@@ -46,7 +46,7 @@ pub(super) struct RunningPrograms {
     /// Outcomes that the programs get at the next poll.
     pub(super) arrived_outcomes: Vec<ArrivedOutcome>,
     /// Tickets (session ID and sequence number) of the commands that programs await, by the number of the request.
-    pub(super) tickets: SortedMap<u64, Ticket>,
+    pub(super) awaited_tickets: SortedMap<u64, Ticket>,
     /// Time of the next [poll](Self::poll_until), in milliseconds since the start of the run.
     pub(super) next_poll_millis: u64,
 }
@@ -87,7 +87,7 @@ struct Transport {
     outbox: Outbox,
     client_number: u64,
     /// Identity under which the nodes authorize the requests.
-    sender: Sender,
+    identity: Sender,
     is_closed: AtomicBool,
 }
 
@@ -99,9 +99,9 @@ impl SimulatedTransport for Transport {
             outbox.request_count += 1;
             // The async client retries with a new request, so each one is a first attempt.
             let attempt_number = 1;
-            let host = Address::of(to).node;
+            let host = Address::of(to).host;
             let mut attempt = Attempt::new(self.client_number, outbox.request_count, attempt_number, host);
-            attempt.sender = self.sender;
+            attempt.sender = self.identity;
             outbox.unsent_requests.push(UnsentRequest { attempt, request, connect_deadline, reply_to });
         }
         // A closed client drops `reply_to`, so that its request fails at once.
@@ -119,7 +119,7 @@ impl WorkloadEnvironment for Outbox {
     fn client_with_certificate(
         &self,
         only_address: Option<PeerName>,
-        holder: Holder,
+        holder: CertificateHolder,
         timeout: Duration,
         seed: Seed,
     ) -> Client {
@@ -133,7 +133,7 @@ impl WorkloadEnvironment for Outbox {
                 let host_count = to_u64(outbox.node_ids.len());
                 let hosts = (0..host_count).map(|position| (client_number + position) % host_count + 1);
                 let original_names = Names::default();
-                hosts.map(|host| original_names.advertised_by(host).name()).collect()
+                hosts.map(|host| original_names.address_advertised_by(host).to_peer_name()).collect()
             }
         };
         // The first certificate authority issues the certificates of all programs.
@@ -143,8 +143,12 @@ impl WorkloadEnvironment for Outbox {
         let role = holder.principal.role();
         let sender =
             if holder.principal.name().is_some() { credentials.sender() } else { Sender::from(role) };
-        let transport =
-            Transport { outbox: self.clone(), client_number, sender, is_closed: AtomicBool::new(false) };
+        let transport = Transport {
+            outbox: self.clone(),
+            client_number,
+            identity: sender,
+            is_closed: AtomicBool::new(false),
+        };
         Client::simulated(Box::new(transport), credentials, ClientConfig { addresses, timeout }, seed)
     }
 
@@ -153,7 +157,7 @@ impl WorkloadEnvironment for Outbox {
         seed.stream("key", 0).fill(&mut joiner_key);
         // The random key also chooses the member that is asked.
         let member_index = usize::from(joiner_key[0]) % config.members.len();
-        let host = Address::of(&config.members[member_index]).node;
+        let host = Address::of(&config.members[member_index]).host;
         let member_id = node_id(lock(&self.state).node_ids[to_usize(host - 1)]);
         // No server handles the join request in this world. The admission runs here, with the identity of the member.
         let member_client = self.client(Caller::Node(member_id), ENROLL_TIMEOUT, seed);
@@ -165,9 +169,9 @@ impl RunningPrograms {
     /// Records the ticket of a request, unless it only renews a session. Forgets the tickets that are no longer awaited.
     pub(super) fn record_ticket(&mut self, request_number: u64, ticket: Ticket, is_renewal: bool) {
         if !is_renewal {
-            self.tickets.insert(request_number, ticket);
+            self.awaited_tickets.insert(request_number, ticket);
         }
-        self.tickets.retain(|request_number, _| {
+        self.awaited_tickets.retain(|request_number, _| {
             self.reply_senders.get(request_number).is_some_and(|reply_to| !reply_to.is_closed())
         });
     }
@@ -181,7 +185,7 @@ impl RunningPrograms {
         // `oldest` says that the client has all results with lower sequence numbers, so the cluster may discard those.
         let is_discarded =
             |awaited: &Ticket| awaited.session == ticket.session && awaited.number < ticket.oldest;
-        self.tickets.values().copied().find(is_discarded).map(|awaited| awaited.number)
+        self.awaited_tickets.values().copied().find(is_discarded).map(|awaited| awaited.number)
     }
 
     /// Delivers the arrived outcomes, and runs all tasks up to `now_millis`. Returns whether all programs have ended.

@@ -38,7 +38,7 @@ impl<A: Application> World<A> {
         let outbox_state = OutboxState { node_ids, ..OutboxState::default() };
         let outbox = Outbox { state: Arc::new(Mutex::new(outbox_state)) };
         let environment: Arc<dyn WorkloadEnvironment> = Arc::new(outbox.clone());
-        let programs = Programs::of(&self.scenario, &self.app, &self.workload, &environment);
+        let programs = Programs::select(&self.scenario, &self.app, &self.workload, &environment);
         if programs.is_empty() {
             return;
         }
@@ -54,7 +54,7 @@ impl<A: Application> World<A> {
             outbox,
             reply_senders: SortedMap::new(),
             arrived_outcomes: Vec::new(),
-            tickets: SortedMap::new(),
+            awaited_tickets: SortedMap::new(),
             next_poll_millis: first_poll_millis,
         });
         self.queue.push(first_poll_millis * MILLISECOND, Event::RunPrograms);
@@ -87,20 +87,20 @@ impl<A: Application> World<A> {
                 self.check_backup(file, report);
             }
             // Recording an event returns the command that the world must run on a host, if the event asks for one.
-            let host_command = event.record(&mut self.checkers, &mut self.effects, &mut self.coverage);
+            let host_command = event.record(&mut self.checkers, &mut self.fault_effects, &mut self.coverage);
             if let Some((host, command)) = host_command {
                 self.run_host_command(host, command);
                 // The command may have given a host another node ID.
                 let mut outbox = lock(&programs.outbox.state);
                 for (host_number, node_id) in (1..).zip(&mut outbox.node_ids) {
-                    *node_id = self.roster.id(host_number);
+                    *node_id = self.roster.node_id_on(host_number);
                 }
             }
         }
         let unsent_requests = core::mem::take(&mut lock(&programs.outbox.state).unsent_requests);
         for UnsentRequest { attempt, request, connect_deadline, reply_to } in unsent_requests {
             programs.reply_senders.insert(attempt.request_number, reply_to);
-            self.check_ticket(&mut programs, attempt, &request);
+            self.check_keeps_awaited_results(&mut programs, attempt, &request);
             let deadline_since_start = connect_deadline.saturating_duration_since(programs.started_at);
             self.send_request(attempt, request, saturating_u64(deadline_since_start.as_nanos()));
         }
@@ -114,7 +114,12 @@ impl<A: Application> World<A> {
     /// Checks that a command in a session does not let the cluster discard a result that its client still awaits.
     ///
     /// The command's *ticket* names its session, its number, and the results that the cluster may discard.
-    fn check_ticket(&mut self, programs: &mut RunningPrograms, attempt: Attempt, request: &Request) {
+    fn check_keeps_awaited_results(
+        &mut self,
+        programs: &mut RunningPrograms,
+        attempt: Attempt,
+        request: &Request,
+    ) {
         let Request::Propose(Proposal::Once { ticket, command }) = request else { return };
         // Tenants are the clients with names of their own. They send raw requests, also for each other's sessions.
         let is_tenant = attempt.sender.principal.name().is_some_and(|name| name != PROGRAMS_CLIENT_NAME);

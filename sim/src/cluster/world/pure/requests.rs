@@ -41,7 +41,7 @@ impl<A: Application> World<A> {
     pub(super) fn send_request(&mut self, attempt: Attempt, request: Request, connect_deadline: u64) {
         let now = self.now;
         let node = attempt.node;
-        self.trace.draw(|timeline| {
+        self.trace.update_timeline(|timeline| {
             timeline.add_client_request(now, attempt.timeline_lane(), node, attempt.timeline_id(), &request)
         });
         if attempt.is_local {
@@ -54,12 +54,12 @@ impl<A: Application> World<A> {
 
     /// Schedules the arrival of a request or a reply, or the failure that its client sees if it is lost.
     pub(super) fn deliver_client_message(&mut self, path: Path, leaves_at: u64, message: LinkMessage) {
-        let message_bytes = || to_usize(message.length());
+        let message_bytes = || to_usize(message.wire_bytes());
         // `None` if all transmissions are lost.
         let mut arrival_at = None;
         for delay_millis in TRANSMISSION_DELAYS_MILLIS {
             // Each call draws anew whether the packet is lost.
-            if let Some(undelayed_arrival) = self.arrival_time(path, leaves_at, message_bytes) {
+            if let Some(undelayed_arrival) = self.schedule_stream_packet(path, leaves_at, message_bytes) {
                 arrival_at = Some(undelayed_arrival + delay_millis * MILLISECOND);
                 break;
             }
@@ -70,7 +70,7 @@ impl<A: Application> World<A> {
         if path.to != CLIENT_HOST && self.stays_paused(path.to) {
             arrival_at = None;
         }
-        let stall_duration = self.draw_stall_time(&message);
+        let stall_duration = self.draw_stall_duration(&message);
         match (message, arrival_at) {
             (LinkMessage::Request { attempt, request, .. }, Some(mut arrives_at)) => {
                 if let Some(stall_duration) = stall_duration {
@@ -110,7 +110,7 @@ impl<A: Application> World<A> {
     /// Draws the time for which the stream of a message stalls while other streams overtake it. `None` if it does not stall.
     ///
     /// Only the streams of commands and of requests to partitions stall. An *exchange* is a batch of such requests.
-    fn draw_stall_time(&mut self, message: &LinkMessage) -> Option<u64> {
+    fn draw_stall_duration(&mut self, message: &LinkMessage) -> Option<u64> {
         let (attempt, can_stall) = match message {
             LinkMessage::Request { attempt, request, .. } => {
                 let is_partition_request = request.is_of_records();
@@ -154,19 +154,19 @@ impl<A: Application> World<A> {
     /// Passes a request that has arrived to the process of a node, or refuses the connection.
     pub(super) fn on_request(&mut self, node: u64, attempt: Attempt, request: Request) {
         // A node that was lost in a forced recovery may run again, but the operator has made it unreachable for clients.
-        if self.roster.has_returned(node) {
-            self.checkers.exempt(Exemption::LostNodesUnreachable);
+        if self.roster.has_lost_node_returned(node) {
+            self.checkers.record_exemption(Exemption::LostNodesUnreachable);
             return self.refuse_connection(attempt);
         }
         let Some(process) = &mut self.hosts[index_of(node)].process else {
             return self.refuse_connection(attempt);
         };
-        let request_id = process.admit_request(attempt);
+        let request_id = process.register_request(attempt);
         let role = attempt.sender.principal.role();
-        let node_id = self.roster.id(node);
+        let node_id = self.roster.node_id_on(node);
         // The checkers judge the reply by the leader epochs at the arrival of the request.
         process
-            .claims
+            .partition_requests
             .record_request(request_id, &request, |partition| self.checkers.leader_epoch(node_id, partition));
         // The node attributes a request to the last sender that was announced to it, or else to the bare role of the
         // caller.
@@ -183,32 +183,32 @@ impl<A: Application> World<A> {
         let may_trigger_fault = !self.armed_faults.is_empty() && request.is_export();
         let peer_host = None;
         let is_reply_lost =
-            may_trigger_fault && self.trigger_targeted_faults(node, Transition::Backup, peer_host);
+            may_trigger_fault && self.trigger_faults_at_step(node, Transition::Backup, peer_host);
         if is_reply_lost {
             if let Some(process) = &mut self.host(node).process {
-                process.requests.remove(&request_id);
+                process.client_attempts.remove(&request_id);
             }
             self.break_connection_soon(attempt);
         }
         self.coverage.observe_request(&request);
-        self.trace.draw(|timeline| {
+        self.trace.update_timeline(|timeline| {
             timeline.expect_client_request(attempt.timeline_lane(), node, attempt.timeline_id())
         });
         if must_announce_sender {
-            self.deliver(node, Input::sender(attempt.sender));
+            self.deliver_input(node, Input::sender(attempt.sender));
         }
-        self.deliver(node, Input::Request { id: request_id, from: role, request });
+        self.deliver_input(node, Input::Request { id: request_id, from: role, request });
     }
 
     /// Passes the reply of a node to the checkers and the client.
     pub(super) fn send_reply(&mut self, node: u64, request_id: RequestId, reply: Reply) {
-        let node_id = self.roster.id(node);
+        let node_id = self.roster.node_id_on(node);
         let Some(process) = &mut self.hosts[index_of(node)].process else { return };
-        let Some(attempt) = process.requests.remove(&request_id) else { return };
-        for response in process.claims.take_responses(request_id, &reply) {
+        let Some(attempt) = process.client_attempts.remove(&request_id) else { return };
+        for response in process.partition_requests.take_responses(request_id, &reply) {
             self.checkers.on_node_response(node_id, response);
         }
-        self.trace.draw(|timeline| {
+        self.trace.update_timeline(|timeline| {
             timeline.mark_last_event_as_reply(attempt.timeline_lane(), attempt.timeline_id())
         });
         if attempt.is_local {

@@ -63,28 +63,30 @@ impl<A: Application> World<A> {
         let Output::Send { to, .. } = output else {
             // This step has no message that could be lost. If the fault aims at the message, the node loses power instead.
             let peer_host = None;
-            let targets_message = self.trigger_targeted_faults(host, transition, peer_host);
+            let targets_message = self.trigger_faults_at_step(host, transition, peer_host);
             if targets_message {
-                self.cut_power_soon(host);
+                self.schedule_power_loss(host);
             }
             return false;
         };
         let peer_host = match to {
-            Peer::Node(id) => self.roster.hosts().find(|candidate| self.roster.id(*candidate) == id.value()),
+            Peer::Node(id) => {
+                self.roster.hosts().find(|candidate| self.roster.node_id_on(*candidate) == id.value())
+            }
             Peer::Address(name) => {
-                let named_host = Address::of(name).node;
+                let named_host = Address::of(name).host;
                 // The spare host has the highest number.
                 let exists = named_host <= self.roster.spare_host();
                 exists.then_some(named_host)
             }
         };
-        self.trigger_targeted_faults(host, transition, peer_host)
+        self.trigger_faults_at_step(host, transition, peer_host)
     }
 
     /// Counts a step that a host takes with a peer, and injects the faults that wait for it.
     ///
     /// Returns whether the message of the step is lost.
-    pub(super) fn trigger_targeted_faults(
+    pub(super) fn trigger_faults_at_step(
         &mut self,
         host: u64,
         transition: Transition,
@@ -107,15 +109,15 @@ impl<A: Application> World<A> {
                 self.armed_faults.push(armed_fault);
                 continue;
             }
-            self.effects.record(window.id, FaultKind::Strike);
+            self.fault_effects.record(window.id, FaultKind::Strike);
             self.coverage.hit(transition.into());
             // If there is no peer or no leader, the host of the step is the victim.
             match victim {
-                Victim::Node => self.cut_power_soon(host),
-                Victim::Peer => self.cut_power_soon(peer_host.unwrap_or(host)),
+                Victim::Node => self.schedule_power_loss(host),
+                Victim::Peer => self.schedule_power_loss(peer_host.unwrap_or(host)),
                 Victim::Leader => {
                     let leader_host = self.roster.hosts().find(|candidate| self.is_active_leader(*candidate));
-                    self.cut_power_soon(leader_host.unwrap_or(host));
+                    self.schedule_power_loss(leader_host.unwrap_or(host));
                 }
                 Victim::Message => is_message_lost = true,
             }
@@ -123,7 +125,7 @@ impl<A: Application> World<A> {
         is_message_lost
     }
 
-    fn cut_power_soon(&mut self, host: u64) {
+    fn schedule_power_loss(&mut self, host: u64) {
         let delay = self.random_delay(host, POWER_LOSS_DELAY_MILLIS);
         let process_number = self.host(host).last_process_number;
         self.queue.push(self.now + delay, Event::BriefPowerLoss { node: host, process_number });

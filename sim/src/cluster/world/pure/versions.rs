@@ -26,7 +26,7 @@ const VERSION_CHANGE_MILLIS: Range<u64> = 100..500;
 impl<A: Application> World<A> {
     /// Returns the earlier release that a node runs if it starts now, or `None` if it runs this build.
     pub(super) fn old_release_of(&self, node: u64) -> Option<Release> {
-        let is_before_upgrade = self.roster.feature_level(node, self.now / MILLISECOND) < FEATURE_LEVEL;
+        let is_before_upgrade = self.roster.feature_level_max(node, self.now / MILLISECOND) < FEATURE_LEVEL;
         if is_before_upgrade { self.old_release.clone() } else { None }
     }
 
@@ -39,7 +39,7 @@ impl<A: Application> World<A> {
     /// Starts a process of an earlier release on the disk of a node.
     pub(super) fn start_old_release(&mut self, node: u64, process_number: u64, release: &Release) {
         let now = self.now;
-        let config = self.roster.config(node, release.feature_level, self.names, gossip_address_of(node));
+        let config = self.roster.config(node, release.feature_level, self.dns, gossip_address_of(node));
         let peers: Vec<Address> = config.peers.iter().map(Address::of).collect();
         let process_seed = self.seed.child("node", process_key(node, process_number));
         let child_seed = process_seed.stream("release", 0).draw();
@@ -64,25 +64,25 @@ impl<A: Application> World<A> {
                 self.on_started(node, peers);
             }
             Err(Refusal::Removed) => self.roster.retire(node),
-            Err(Refusal::Outdated) => self.on_outdated(node),
+            Err(Refusal::Outdated) => self.on_unsupported_feature_level(node),
             // An outdated release may fail on a state that it cannot read before it checks the cluster's feature level.
             Err(Refusal::Other(_)) if self.checkers.feature_level() > release.feature_level => {
-                self.on_outdated(node);
+                self.on_unsupported_feature_level(node);
             }
             Err(Refusal::Other(error)) => self.on_start_refused(node, &error),
         }
     }
 
     /// Records that a node is too old to start. It starts again after its upgrade.
-    pub(super) fn on_outdated(&mut self, node: u64) {
+    pub(super) fn on_unsupported_feature_level(&mut self, node: u64) {
         reachable!(self.coverage, Outdated);
-        self.checkers.on_outdated(self.roster.id(node));
+        self.checkers.on_unsupported_feature_level(self.roster.node_id_on(node));
     }
 
     /// Restarts a node on the same disk, so that it runs the version that the roster now has for it. A node that an
     /// operator or a fault keeps down gets that version at its next start.
     pub(super) fn change_version(&mut self, node: u64) {
-        if self.roster.is_enabled(node) && !self.host(node).is_kept_down {
+        if self.roster.may_start(node) && !self.host(node).is_kept_down {
             self.kill_process(node);
             self.schedule_start(node, VERSION_CHANGE_MILLIS);
         }

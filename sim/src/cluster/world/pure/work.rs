@@ -38,7 +38,7 @@ const NONEXISTENT_TOPIC_ID: u64 = u64::MAX;
 impl<A: Application> World<A> {
     /// Keeps a node busy for as long as the work of its last step takes, and perhaps for a stall.
     pub(super) fn charge_effort(&mut self, node: u64, effort_units: u64) {
-        let node_id = self.roster.id(node);
+        let node_id = self.roster.node_id_on(node);
         self.checkers.check_effort(node_id, effort_units);
         let unit_nanos = saturating_u64(effort::UNIT.as_nanos());
         let work_time = effort_units.saturating_mul(unit_nanos);
@@ -72,12 +72,12 @@ impl<A: Application> World<A> {
     /// Resumes a node after its work, unless it has started more work since.
     pub(super) fn on_work_done(&mut self, node: u64, process_number: u64) {
         if self.host(node).runs_process(process_number) {
-            self.resume(node);
+            self.deliver_deferred_events(node);
         }
     }
 
     /// Delivers the events that arrived while a process was paused or busy. Does nothing if it still is.
-    pub(super) fn resume(&mut self, node: u64) {
+    pub(super) fn deliver_deferred_events(&mut self, node: u64) {
         let now = self.now;
         let host = self.host(node);
         if host.is_paused || host.busy_until > now {

@@ -142,7 +142,7 @@ impl<A: Application> World<A> {
                 return pending_call.cancels_at;
             }
             client.machine.handle(client_now, ClientInput::Cancel { id: worker.request_id() });
-            client.attempt_checker.abandon(client_now);
+            client.attempt_checker.abandon_last_attempt(client_now);
             let may_be_executed =
                 matches!(pending_call.call, Call::Command(_)) && !pending_call.is_opening_session;
             let outcome = if may_be_executed {
@@ -154,7 +154,7 @@ impl<A: Application> World<A> {
             return self.run_worker(client_index, is_fault_phase, is_work_over);
         }
         // The scenario may plan a pause of all calls that go through the Raft log.
-        if let Some(idle_until_millis) = self.scenario.shape.paused_until(Traffic::Log, now / MILLISECOND) {
+        if let Some(idle_until_millis) = self.scenario.shape.idle_until(Traffic::Log, now / MILLISECOND) {
             worker.next_call_at = idle_until_millis * MILLISECOND;
         }
         if is_work_over {
@@ -185,7 +185,7 @@ impl<A: Application> World<A> {
         };
         // The application draws the call. `memory` is what it remembers of this worker's earlier calls.
         let call = self.app.call(&mut worker.memory, worker.ticket, &mut worker.rng);
-        self.history.call(worker.ticket, call.clone(), now);
+        self.history.record_call(worker.ticket, call.clone(), now);
         let cancels_at = if is_fault_phase && worker.rng.chance(1, CANCEL_ONE_IN) {
             now + worker.rng.between(CANCEL_DELAY_MILLIS.start, CANCEL_DELAY_MILLIS.end) * MILLISECOND
         } else {
@@ -219,7 +219,7 @@ impl<A: Application> World<A> {
     }
 
     /// Handles the end of a request of a worker.
-    pub(super) fn on_call_done(
+    pub(super) fn on_worker_request_done(
         &mut self,
         client_index: usize,
         request_id: u64,
@@ -293,7 +293,7 @@ impl<A: Application> World<A> {
                 reachable!(self.coverage, ServedByQuorum);
             }
         }
-        self.history.end(ticket, now, outcome);
+        self.history.record_outcome(ticket, now, outcome);
         if let Some(operation) = self.history.find(ticket) {
             self.checkers.on_call(operation.into());
         }

@@ -26,7 +26,7 @@ use crate::cluster::workload::programs::Programs;
 use crate::cluster::world::hosts::net::{ANY_PORT, NetworkState};
 use crate::cluster::world::hosts::pause::PauseGate;
 use crate::cluster::world::hosts::site::Site;
-use crate::cluster::world::identities::{Holder, cluster_name};
+use crate::cluster::world::identities::{CertificateHolder, cluster_name};
 use crate::cluster::world::names::Names;
 use crate::kit::faults::{Fault, Host};
 use crate::kit::quic::tls::key_pair;
@@ -44,8 +44,8 @@ struct ClientHost {
 
 impl ClientHost {
     /// Returns a QUIC environment with a new socket on the host of the clients, which is never paused.
-    fn bind_socket(&self, seed: Seed) -> io::Result<Environment> {
-        self.network.environment(Host::CLIENTS, ANY_PORT, seed, PauseGate::default())
+    fn bind_environment(&self, seed: Seed) -> io::Result<Environment> {
+        self.network.bind_environment(Host::CLIENTS, ANY_PORT, seed, PauseGate::default())
     }
 }
 
@@ -53,17 +53,17 @@ impl WorkloadEnvironment for ClientHost {
     fn client_with_certificate(
         &self,
         only_address: Option<PeerName>,
-        holder: Holder,
+        holder: CertificateHolder,
         timeout: Duration,
         seed: Seed,
     ) -> Client {
-        let quic_environment = self.bind_socket(seed).expect("a port is free");
+        let quic_environment = self.bind_environment(seed).expect("a port is free");
         let addresses = match only_address {
             Some(address) => vec![address],
             None => self.addresses.clone(),
         };
         let config = ClientConfig { addresses, timeout };
-        let client = Client::open(&quic_environment, &self.renewals.credentials(holder), config)
+        let client = Client::open(&quic_environment, &self.renewals.current_credentials(holder), config)
             .expect("the credentials are valid");
         if self.renewals.is_enabled() {
             tokio::spawn(self.renewals.keep_renewing(holder, client.certificate_reloader().clone(), seed));
@@ -72,7 +72,7 @@ impl WorkloadEnvironment for ClientHost {
     }
 
     fn join(&self, config: JoinConfig, seed: Seed) -> BoxFuture<Result<Welcome, JoinError>> {
-        let quic_environment = self.bind_socket(seed);
+        let quic_environment = self.bind_environment(seed);
         let enrolled_credentials = Arc::clone(&self.enrolled_credentials);
         Box::pin(async move {
             // The same key in two forms, for rcgen and for rustls.
@@ -89,7 +89,7 @@ impl WorkloadEnvironment for ClientHost {
 /// addresses.
 pub(super) fn embedded_actor(shared: &Shared, node: u64, seed: Seed) -> Actor {
     let mut actor = shared.workload.actor(&new_client_host(shared, Vec::new()), seed);
-    actor.node = Some(node);
+    actor.embedding_node = Some(node);
     actor
 }
 
@@ -104,8 +104,9 @@ fn new_client_host(shared: &Shared, addresses: Vec<PeerName>) -> Arc<dyn Workloa
 pub(super) async fn run_clients(shared: Shared, scenario: Scenario) -> Result<(), Box<dyn Error>> {
     let Shared { site: Site { seed, shape, trace, .. }, app, workload, history, .. } = shared.clone();
     let has_relocation = scenario.faults.iter().any(|window| window.fault == Fault::Relocation);
-    let moved_names = Names { have_moved: true, ..Names::default() };
-    let addresses_of = |names: Names| (1..=shape.nodes).map(move |node| names.advertised_by(node).name());
+    let moved_names = Names { are_nodes_relocated: true, ..Names::default() };
+    let addresses_of =
+        |names: Names| (1..=shape.nodes).map(move |node| names.address_advertised_by(node).to_peer_name());
     let mut addresses: Vec<_> = addresses_of(Names::default()).collect();
     // If all nodes will move to new host names, the clients know both the old and the new ones.
     if has_relocation {
@@ -113,7 +114,7 @@ pub(super) async fn run_clients(shared: Shared, scenario: Scenario) -> Result<()
     }
     let workload_environment = new_client_host(&shared, addresses);
     let mut tasks = JoinSet::new();
-    tasks.spawn(Programs::of(&scenario, &app, &workload, &workload_environment).run());
+    tasks.spawn(Programs::select(&scenario, &app, &workload, &workload_environment).run());
     for client_number in 1..=shape.clients {
         let worker_seed = seed.child("client", client_number);
         let short_timeout_ms = shape.patience;
@@ -133,7 +134,8 @@ pub(super) async fn run_clients(shared: Shared, scenario: Scenario) -> Result<()
     }
     if shape.has_noisy_neighbor {
         let actor = workload.actor(&workload_environment, seed);
-        let neighbor = Neighbor { actor, network: shared.site.network.clone(), renewals: shared.renewals };
+        let neighbor =
+            Neighbor { actor, network: shared.site.network.clone(), certificate_issuer: shared.renewals };
         tasks.spawn(neighbor.run());
     }
     while let Some(result) = tasks.join_next().await {

@@ -20,7 +20,7 @@ use super::clients::embedded_actor;
 use super::recorder::Recorder;
 use super::shared::{Installation, Shared, host_name};
 use crate::cluster::app::{Application, Recorded};
-use crate::cluster::checkers::databases::Contents;
+use crate::cluster::checkers::databases::DatabaseContents;
 use crate::cluster::checkers::{Checkers, Exemption, Rule};
 use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::scenario::shape::GOSSIP_PORT;
@@ -32,7 +32,7 @@ use crate::cluster::world::hosts::clock::sim_millis;
 use crate::cluster::world::hosts::hardware::Hardware;
 use crate::cluster::world::hosts::probe::Probe;
 use crate::cluster::world::hosts::site::PORT;
-use crate::cluster::world::identities::Holder;
+use crate::cluster::world::identities::CertificateHolder;
 use crate::cluster::world::roster::process_key;
 use crate::kit::faults::FaultKind;
 use crate::reachable;
@@ -62,7 +62,7 @@ pub(super) async fn run_node(
     let start_delay_millis = lock(&shared.roster).first_start_millis(host).saturating_sub(sim_millis());
     tokio::time::sleep(Duration::from_millis(start_delay_millis)).await;
     let mut rng = shared.site.seed.stream("supervisor", host);
-    while lock(&shared.roster).is_enabled(host) {
+    while lock(&shared.roster).may_start(host) {
         let disk_faults_at_start = lock(&hardware.disk).disk_faults();
         let process = run_process(shared.clone(), host, installation.clone());
         // The gate stops the process during a pause fault.
@@ -78,7 +78,7 @@ pub(super) async fn run_node(
             Exit::Refused(refusal) if !has_disk_fault => {
                 let mut roster = lock(&shared.roster);
                 roster.retire(host);
-                lock(&shared.site.checkers).on_start_refused(roster.id(host), &refusal);
+                lock(&shared.site.checkers).on_start_refused(roster.node_id_on(host), &refusal);
             }
             Exit::Failed(failure) | Exit::Refused(failure) => {
                 tracing::debug!(host, failure, "the process ended")
@@ -89,7 +89,7 @@ pub(super) async fn run_node(
         }
         let stream_key = process_key(host, *lock(&hardware.start_count));
         // The disk treats the end of the process as a kill, which may interrupt its last writes.
-        hardware.cut(CrashMode::Killed, shared.site.seed.stream("halt", stream_key));
+        hardware.crash(CrashMode::Killed, shared.site.seed.stream("halt", stream_key));
         let restart_delay = Duration::from_millis(rng.between(100, 1000));
         tokio::time::sleep(restart_delay).await;
     }
@@ -97,11 +97,11 @@ pub(super) async fn run_node(
 }
 
 /// Returns the configuration with which a node starts at this time.
-fn config_of(shared: &Shared, host: u64) -> Config {
+fn current_config(shared: &Shared, host: u64) -> Config {
     let roster = lock(&shared.roster);
-    let dns = *lock(&shared.site.network.names);
-    let feature_level = roster.feature_level(host, sim_millis());
-    lock(&shared.site.checkers).record_feature_level(roster.id(host), feature_level);
+    let dns = *lock(&shared.site.network.dns);
+    let feature_level = roster.feature_level_max(host, sim_millis());
+    lock(&shared.site.checkers).record_feature_level(roster.node_id_on(host), feature_level);
     let gossip_address = SocketAddr::new(turmoil::lookup(host_name(host)), GOSSIP_PORT);
     let mut config = roster.config(host, feature_level, dns, gossip_address);
     // A node waits for `founding_delay` to hear of an existing cluster before it bootstraps one. Reconnecting takes longer
@@ -116,7 +116,7 @@ fn config_of(shared: &Shared, host: u64) -> Config {
 async fn run_process(shared: Shared, host: u64, installation: Installation) -> Result<Exit, Exit> {
     let Installation { hardware, certificate_number, stop_signal: stop_signal_slot, embedder_history } =
         installation;
-    let node_id = lock(&shared.roster).id(host);
+    let node_id = lock(&shared.roster).node_id_on(host);
     *lock(&hardware.start_count) += 1;
     let process_number = *lock(&hardware.start_count);
     let durable_state =
@@ -125,14 +125,17 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
         lock(&shared.site.counts).restarts += 1;
     }
     let seed = shared.site.seed.child("node", process_key(host, process_number));
-    let config = config_of(&shared, host);
+    let config = current_config(&shared, host);
     let parts = shared.site.bind_node_parts(host, &hardware, &config, durable_state, seed);
     let mut parts = parts.map_err(|error| Exit::Failed(error.to_string()))?;
-    parts.storage.choose_runtime(&hardware.pause_gate);
-    let certificate_holder =
-        Holder { principal: Caller::Node(config.id).into(), certificate: *lock(&certificate_number) };
+    parts.storage.draw_dedicated_runtime(&hardware.pause_gate);
+    let certificate_holder = CertificateHolder {
+        principal: Caller::Node(config.id).into(),
+        certificate: *lock(&certificate_number),
+    };
     let enrolled_credentials = lock(&shared.enrolled_credentials).get(&config.id).cloned();
-    let credentials = enrolled_credentials.unwrap_or_else(|| shared.renewals.credentials(certificate_holder));
+    let credentials =
+        enrolled_credentials.unwrap_or_else(|| shared.renewals.current_credentials(certificate_holder));
     let bind_address = SocketAddr::new(turmoil::lookup(host_name(host)), PORT);
     // The path of the data directory is empty, because `parts` has the simulated disk.
     let mut builder = NodeBuilder::new(config, bind_address, PathBuf::new(), credentials);
@@ -143,8 +146,8 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
     let state_machine = open_state_machine(&shared, &hardware, host, app_release)?;
     let probe = Probe::new(host, node_id, shared.site.clone(), shared.app.clone());
     let observers = (probe, Recorder::new(node_id, shared.clone()));
-    let open_client_socket = shared.site.client_sockets(host, &hardware, seed);
-    let operator_credentials = shared.renewals.credentials(Caller::Operator);
+    let open_client_socket = shared.site.client_socket_binder(host, &hardware, seed);
+    let operator_credentials = shared.renewals.current_credentials(Caller::Operator);
     let pause_gate = hardware.pause_gate.clone();
     let spawn_driver = move |driver| tokio::spawn(pause_gate.wrap(driver));
     let node = RaftNode::start_simulated(
@@ -156,7 +159,7 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
         state_machine,
         observers,
     );
-    lock(&hardware.disk).database.settle();
+    lock(&hardware.disk).database.complete_pending_operations();
     let node = node.map_err(|error| check_and_classify_error(&shared, host, &hardware, error))?;
     let priority = shared.site.shape.priority(node_id);
     let is_default_priority = priority == 0;
@@ -201,7 +204,7 @@ async fn serve(
 ) -> Option<Result<(), RaftNodeError>> {
     let embedder_work = async {
         match &mut embedder {
-            Some(embedder) if node.wait_ready().await.is_ok() => embedder.work().await,
+            Some(embedder) if node.wait_ready().await.is_ok() => embedder.run_forever().await,
             Some(_) | None => core::future::pending().await,
         }
     };
@@ -230,7 +233,7 @@ fn open_state_machine(
 ) -> Result<Recorded<<DefaultApp as Application>::Machine>, Exit> {
     let database = &mut lock(&hardware.disk).database;
     let open_result = database.open(&shared.app, app_release);
-    let node_id = lock(&shared.roster).id(host);
+    let node_id = lock(&shared.roster).node_id_on(host);
     let mut checkers = lock(&shared.site.checkers);
     // `open` discards a database that it has only partly created, which leaves the disk empty.
     if open_result.is_err() && database.image().is_empty() {
@@ -238,12 +241,12 @@ fn open_state_machine(
     }
     let state_machine = match open_result {
         Ok(state_machine) => state_machine,
-        Err(error) if database.may_fail => return Err(Exit::Failed(error)),
+        Err(error) if database.has_excusing_fault => return Err(Exit::Failed(error)),
         Err(error) => return Err(Exit::Refused(error)),
     };
-    match Contents::of(&state_machine) {
+    match DatabaseContents::of(&state_machine) {
         // The survivor of a forced recovery has yet to apply its log again, so its database cannot be checked.
-        Some(_) if checkers.has_recovered_by_force() => checkers.exempt(Exemption::UncheckedCopy),
+        Some(_) if checkers.has_recovered_by_force() => checkers.record_exemption(Exemption::UncheckedCopy),
         Some(contents) => checkers.check_database(&shared.app, node_id, &contents),
         None => {}
     }
@@ -273,7 +276,8 @@ async fn check_stopped(checkers: &Mutex<Checkers>, host: u64, Watched { mut lead
 /// Passes the error that has ended a process, or kept it from starting, to the checkers. Returns the kind of exit.
 #[expect(clippy::wildcard_enum_match_arm, reason = "no fault explains any other error")]
 fn check_and_classify_error(shared: &Shared, host: u64, hardware: &Hardware, error: RaftNodeError) -> Exit {
-    let is_database_error_excused = shared.has_state_on_disk && lock(&hardware.disk).database.may_fail;
+    let is_database_error_excused =
+        shared.has_state_on_disk && lock(&hardware.disk).database.has_excusing_fault;
     let roster = lock(&shared.roster);
     let mut checkers = lock(&shared.site.checkers);
     let message = error.to_string();
@@ -281,11 +285,11 @@ fn check_and_classify_error(shared: &Shared, host: u64, hardware: &Hardware, err
         RaftNodeError::Launch(LaunchError::Start(error)) => match error {
             StartError::Removed => return Exit::Removed,
             // The supervisor restarts the node until it starts with the later version.
-            StartError::Outdated(_) => checkers.on_outdated(roster.id(host)),
+            StartError::Outdated(_) => checkers.on_unsupported_feature_level(roster.node_id_on(host)),
             // The binary does not support the cluster's version of the state machine.
-            StartError::OtherRules(_) => checkers.on_unsupported_rules(
-                roster.id(host),
-                roster.was_downgraded(host, sim_millis()),
+            StartError::OtherRules(_) => checkers.on_unsupported_version(
+                roster.node_id_on(host),
+                roster.was_app_downgraded(host, sim_millis()),
                 &message,
             ),
             StartError::Database(_) | StartError::StateMachineFailed(_) if is_database_error_excused => {}
@@ -297,7 +301,9 @@ fn check_and_classify_error(shared: &Shared, host: u64, hardware: &Hardware, err
         {
             // The supervisor restarts the node. Only an application failure without a fault is a violation.
         }
-        _ => checkers.record_violation(Rule::Invariant, format!("node {}: {message}", roster.id(host))),
+        _ => {
+            checkers.record_violation(Rule::Invariant, format!("node {}: {message}", roster.node_id_on(host)))
+        }
     }
     Exit::Failed(message)
 }

@@ -17,9 +17,9 @@ use crate::reachable;
 
 impl Run {
     /// Handles the events that the programs have reported in the last tick, and publishes the current state to them.
-    pub(super) fn serve_programs(&mut self, sim: &mut Sim<'_>) {
+    pub(super) fn handle_program_events(&mut self, sim: &mut Sim<'_>) {
         // This world does not check the rule about the ages of records.
-        lock(&self.shared.site.checkers).set_time_without_ages(self.now_millis * MILLISECOND);
+        lock(&self.shared.site.checkers).set_time_except_for_retention(self.now_millis * MILLISECOND);
         for event in self.shared.workload.take_events() {
             let effects = lock(&self.shared.site.node_faults).effects.clone();
             let host_command = event.record(
@@ -68,7 +68,7 @@ impl Run {
 
     fn run_host_command(&mut self, sim: &mut Sim<'_>, host: u64, command: HostCommand) {
         let roster = self.shared.roster.clone();
-        let node_id = lock(&roster).id(host);
+        let node_id = lock(&roster).node_id_on(host);
         match command {
             HostCommand::Stop => {
                 lock(&self.shared.site.checkers).on_operator_stop(node_id);
@@ -87,7 +87,7 @@ impl Run {
                     sim.bounce(host_name(host));
                 }
             }
-            HostCommand::Upgrade => lock(&roster).upgrade(host),
+            HostCommand::Upgrade => lock(&roster).install_latest_versions(host),
             HostCommand::Wipe(is_planned) => {
                 lock(&roster).disable(host);
                 self.crash(sim, host, CrashMode::Killed);

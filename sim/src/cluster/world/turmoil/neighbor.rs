@@ -21,7 +21,7 @@ use crate::cluster::world::identities::{authority, cluster_name};
 use crate::cluster::world::names::Names;
 
 /// The address of the neighbor on the simulated network.
-const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
+const NEIGHBOR_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
 
 /// The limits of the nodes in a run with a neighbor. A quarter of each is enough for the other clients.
 pub(super) const LIMITS: ConnectionLimits = ConnectionLimits {
@@ -57,14 +57,14 @@ pub(super) struct Neighbor {
     pub(super) actor: Actor,
     pub(super) network: NetworkState,
     /// Issues the valid certificates, with the current CA of the cluster.
-    pub(super) renewals: Renewals,
+    pub(super) certificate_issuer: Renewals,
 }
 
 impl Neighbor {
     pub(super) async fn run(self) {
         let actor = &self.actor;
         while !actor.is_work_over() {
-            let valid_credentials = self.renewals.credentials(Caller::Client);
+            let valid_credentials = self.certificate_issuer.current_credentials(Caller::Client);
             let query_of_length = |length| Request::Query { query: Bytes::from(vec![b'?'; length]) };
             // During the faults, a node may lose some connections, and then has capacity for others.
             let have_faults_ended = actor.phase() == Phase::Healed;
@@ -133,15 +133,16 @@ impl Neighbor {
         requests: &[Request],
     ) -> usize {
         let target_node = 1 + self.actor.below(self.actor.shape().nodes);
-        let node_address = Names::default().advertised_by(target_node).name();
+        let node_address = Names::default().address_advertised_by(target_node).to_peer_name();
         let config = ClientConfig {
             addresses: vec![node_address.clone()],
             timeout: self.actor.random_millis(20, 1000),
         };
         let mut calls = JoinSet::new();
         for _ in 0..client_count {
-            let seed = Seed::new(self.actor.draw(Stream::draw));
-            let quic_environment = self.network.environment_at(ADDRESS, ANY_PORT, seed, PauseGate::default());
+            let seed = Seed::new(self.actor.with_rng(Stream::draw));
+            let quic_environment =
+                self.network.bind_environment_at(NEIGHBOR_IP, ANY_PORT, seed, PauseGate::default());
             let client =
                 Client::open(&quic_environment.expect("a port is free"), credentials, config.clone());
             let client = client.expect("the credentials are well-formed");

@@ -14,7 +14,7 @@ use crate::cluster::storage::block_device::CrashMode;
 use crate::cluster::storage::offline::SurvivorState;
 use crate::cluster::workload::default_app::DefaultApp;
 use crate::cluster::world::database::Binary;
-use crate::cluster::world::hosts::clock::wall_at;
+use crate::cluster::world::hosts::clock::wall_clock_at;
 use crate::cluster::world::identities::store_owner;
 use crate::kit::faults::{Fault, FaultKind, Window};
 use crate::kit::runtime::MILLISECOND;
@@ -28,36 +28,36 @@ impl Run {
             self.crash(sim, node, CrashMode::Killed);
             lock(&self.hardware(node).disk).wipe();
             lock(&self.shared.site.checkers).on_disk_wiped(node);
-            self.restart_soon(node);
+            self.schedule_restart(node);
         }
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults are no operations")]
     pub(super) fn begin_operation(&mut self, sim: &mut Sim<'_>, fault_index: usize, fault: &Fault) {
         match fault {
-            Fault::Recovery { node } if lock(&self.shared.site.checkers).is_member(*node) => {
-                self.operation.has_recovery_begun = true;
+            Fault::Recovery { node } if lock(&self.shared.site.checkers).has_membership_on_disk(*node) => {
+                self.operation_progress.has_recovery_begun = true;
                 self.retire_all_except(sim, *node);
             }
             // A restore begins with the backup that `end_operation` restores.
-            Fault::Restore { node } if lock(&self.shared.site.checkers).is_member(*node) => {
+            Fault::Restore { node } if lock(&self.shared.site.checkers).has_membership_on_disk(*node) => {
                 self.crash(sim, *node, CrashMode::Killed);
                 let backup = lock(&self.hardware(*node).disk)
                     .back_up_with_binary(self.binary(*node), &store_owner(*node));
                 match backup {
-                    Some(Ok(backup)) => self.operation.backup = Some(backup),
+                    Some(Ok(backup)) => self.operation_progress.backup = Some(backup),
                     Some(Err(error)) => lock(&self.shared.site.checkers).on_operation_failure(*node, &error),
                     // The node has no state to back up yet.
-                    None => lock(&self.shared.site.checkers).exempt(Exemption::SurvivorLacksState),
+                    None => lock(&self.shared.site.checkers).record_exemption(Exemption::SurvivorLacksState),
                 }
-                self.restart_soon(*node);
+                self.schedule_restart(*node);
             }
             // `replace_initial_member_disk_if_due` carries these out.
             Fault::FounderEmptied { .. } | Fault::FounderDamaged { .. } => {
-                self.operation.initial_member_fault_index = Some(fault_index);
+                self.operation_progress.initial_member_fault_index = Some(fault_index);
             }
             // Some configuration files list peers under other names than the peers use for themselves.
-            Fault::TwoNames => lock(&self.shared.site.network.names).use_aliases = true,
+            Fault::TwoNames => lock(&self.shared.site.network.dns).use_aliases = true,
             Fault::Relocation => {
                 for node in 1..=self.scenario.shape.nodes {
                     self.crash(sim, node, CrashMode::Killed);
@@ -69,12 +69,12 @@ impl Run {
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults are no operations")]
     pub(super) fn end_operation(&mut self, sim: &mut Sim<'_>, window: &Window) {
-        let wall_clock = wall_at(self.now_millis * MILLISECOND);
+        let wall_clock = wall_clock_at(self.now_millis * MILLISECOND);
         match &window.fault {
-            Fault::Recovery { node } if self.operation.has_recovery_begun => {
+            Fault::Recovery { node } if self.operation_progress.has_recovery_begun => {
                 self.crash(sim, *node, CrashMode::Killed);
                 let can_survive = lock(&self.hardware(*node).disk)
-                    .can_continue_alone(self.binary(*node), &store_owner(*node));
+                    .can_survive_recovery(self.binary(*node), &store_owner(*node));
                 if !can_survive {
                     lock(&self.shared.site.checkers).stop_checking(Exemption::SurvivorLacksState);
                     return;
@@ -84,7 +84,7 @@ impl Run {
                 self.restart_survivor(*node, window, survivor_state);
             }
             Fault::Restore { node } => {
-                let Some(backup) = self.operation.backup.take() else { return };
+                let Some(backup) = self.operation_progress.backup.take() else { return };
                 self.retire_all_except(sim, *node);
                 self.crash(sim, *node, CrashMode::Killed);
                 let survivor_state = lock(&self.hardware(*node).disk).restore_with_binary(
@@ -96,15 +96,15 @@ impl Run {
                 self.restart_survivor(*node, window, survivor_state);
             }
             Fault::FounderEmptied { node } | Fault::FounderDamaged { node } => {
-                self.operation.initial_member_fault_index = None;
+                self.operation_progress.initial_member_fault_index = None;
                 lock(&self.shared.site.checkers).check_no_second_bootstrap(*node);
             }
-            Fault::TwoNames => lock(&self.shared.site.network.names).use_aliases = false,
+            Fault::TwoNames => lock(&self.shared.site.network.dns).use_aliases = false,
             Fault::Relocation => {
-                lock(&self.shared.site.network.names).have_moved = true;
+                lock(&self.shared.site.network.dns).are_nodes_relocated = true;
                 lock(&self.shared.site.node_faults).count_operation_effect(FaultKind::Relocation);
                 for node in 1..=self.scenario.shape.nodes {
-                    self.restart_soon(node);
+                    self.schedule_restart(node);
                 }
             }
             _ => {}
@@ -113,7 +113,7 @@ impl Run {
 
     /// Replaces the disk of the initial member once all nodes are voters, so that a majority remains without it.
     pub(super) fn replace_initial_member_disk_if_due(&mut self, sim: &mut Sim<'_>) {
-        let Some(fault_index) = self.operation.initial_member_fault_index else { return };
+        let Some(fault_index) = self.operation_progress.initial_member_fault_index else { return };
         let window = self.scenario.faults[fault_index].clone();
         let node_count = to_usize(self.scenario.shape.nodes);
         let are_all_voters = {
@@ -124,7 +124,7 @@ impl Run {
             return;
         }
         let Some(node) = window.fault.target() else { return };
-        self.operation.initial_member_fault_index = None;
+        self.operation_progress.initial_member_fault_index = None;
         self.crash(sim, node, CrashMode::Killed);
         if window.fault.kind() == FaultKind::FounderDamaged {
             // A quarantined store is what a node has after it has detected damage.
@@ -175,7 +175,7 @@ impl Run {
             let binary = self.binary(node);
             let mut disk = lock(&self.hardware(node).disk);
             // `Some` if the database has contents that a replay of the log would not produce.
-            let database_contents = disk.rows_not_from_log(binary, &survivor_state)?;
+            let database_contents = disk.contents_not_from_log(binary, &survivor_state)?;
             let durable = disk.read_durable(&store_owner(node))?;
             Ok((database_contents, survivor_state, durable))
         });
@@ -188,7 +188,7 @@ impl Run {
                     &durable,
                 );
                 lock(&self.shared.site.checkers).on_recovery(node, &survivor_state, &durable);
-                self.restart_soon(node);
+                self.schedule_restart(node);
             }
             Err(error) => lock(&self.shared.site.checkers).on_operation_failure(node, &error),
         }

@@ -23,14 +23,14 @@ impl Run {
             return;
         }
         let planned_quorum_until = shape.quorum_until;
-        self.phases.advance(
+        self.phases.end_quiet_phase_if_done(
             shape,
             self.now_millis,
             &lock(&self.shared.history),
             &self.shared.workload,
             &mut lock(&self.shared.site.checkers),
         );
-        // `advance` ends a phase by moving its end in `shape` to the current time.
+        // `end_quiet_phase_if_done` ends a phase by moving its end in `shape` to the current time.
         let has_minority_phase_ended_early = shape.quorum_until < planned_quorum_until;
         if has_minority_phase_ended_early {
             self.end_minority_faults(planned_quorum_until);
@@ -52,7 +52,7 @@ impl Run {
         }
         let remaining_nodes = self.remaining_nodes();
         let are_clients_idle = !sim.is_host_running(CLIENTS_HOST_NAME);
-        self.phases.try_end(
+        self.phases.try_end_run(
             &self.scenario.shape,
             self.now_millis,
             &remaining_nodes,
@@ -64,7 +64,7 @@ impl Run {
     /// Returns the IDs of the nodes that must catch up in the end.
     pub(super) fn remaining_nodes(&self) -> BTreeSet<u64> {
         let node_faults = lock(&self.shared.site.node_faults);
-        lock(&self.shared.roster).remaining_nodes(
+        lock(&self.shared.roster).remaining_node_ids(
             &self.scenario,
             &lock(&node_faults.effects),
             &lock(&self.shared.site.checkers),

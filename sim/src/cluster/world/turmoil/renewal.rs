@@ -13,7 +13,7 @@ use crate::cluster::app::names::PROGRAMS_CLIENT_NAME;
 use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::scenario::shape::Shape;
 use crate::cluster::world::hosts::clock::{WALL_START_SECONDS, sim_millis};
-use crate::cluster::world::identities::{Holder, authority, cluster_name, credentials};
+use crate::cluster::world::identities::{CertificateHolder, authority, cluster_name, credentials};
 
 /// Maximum time until a node or a client has its new certificate, in milliseconds.
 const RENEWAL_DELAY_MILLIS_MAX: u64 = 300;
@@ -34,7 +34,7 @@ pub(super) struct Renewals {
     rotation: Option<Rotation>,
     /// Time between two certificates of a holder, each of which lasts twice as long. `None` if certificates last for
     /// the whole run.
-    renewal_period: Option<u64>,
+    renewal_period_millis: Option<u64>,
     lapse: Option<Lapse>,
 }
 
@@ -75,21 +75,21 @@ impl Renewals {
         // Holders renew their certificates after half of the lifetime. A lifetime of 0 means that certificates do not
         // expire.
         let half_lifetime_millis = u64::from(shape.certificate_seconds) / 2 * MILLIS_PER_SECOND;
-        let renewal_period = (half_lifetime_millis > 0).then_some(half_lifetime_millis);
+        let renewal_period_millis = (half_lifetime_millis > 0).then_some(half_lifetime_millis);
         let lapse = shape.certificate_lapse().map(|seconds| Lapse {
             expires_at: seconds.start * MILLIS_PER_SECOND,
             renews_at: seconds.end * MILLIS_PER_SECOND,
         });
-        Renewals { rotation, renewal_period, lapse }
+        Renewals { rotation, renewal_period_millis, lapse }
     }
 
     /// Checks whether any certificate changes during the run.
     pub(super) fn is_enabled(self) -> bool {
-        self.rotation.is_some() || self.renewal_period.is_some()
+        self.rotation.is_some() || self.renewal_period_millis.is_some()
     }
 
     /// Returns the credentials that a node or client gets now.
-    pub(super) fn credentials(self, holder: impl Into<Holder>) -> Credentials {
+    pub(super) fn current_credentials(self, holder: impl Into<CertificateHolder>) -> Credentials {
         let holder = holder.into();
         let now = sim_millis();
         let non_expiring = |issuer| credentials(holder, issuer);
@@ -121,8 +121,8 @@ impl Renewals {
     }
 
     /// Returns when a certificate that is issued at `now` expires, unless certificates last for the whole run.
-    fn expiry(self, holder: Holder, now: u64) -> Option<u64> {
-        let period = self.renewal_period?;
+    fn expiry(self, holder: CertificateHolder, now: u64) -> Option<u64> {
+        let period = self.renewal_period_millis?;
         let period_start = now / period * period;
         let regular_expiry = period_start + 2 * period;
         if let Some(lapse) = self.lapse
@@ -143,7 +143,7 @@ impl Renewals {
         if let Some(lapse) = self.lapse {
             times.extend([lapse.expires_at, lapse.renews_at]);
         }
-        if let Some(period) = self.renewal_period {
+        if let Some(period) = self.renewal_period_millis {
             let next_period_start = (now / period + 1) * period;
             times.push(next_period_start);
         }
@@ -151,7 +151,12 @@ impl Renewals {
     }
 
     /// Replaces the credentials a little after each time at which they change. Never returns.
-    pub(super) async fn keep_renewing(self, holder: Holder, reloader: CertificateReloader, seed: Seed) {
+    pub(super) async fn keep_renewing(
+        self,
+        holder: CertificateHolder,
+        reloader: CertificateReloader,
+        seed: Seed,
+    ) {
         let delay_millis = seed.stream("new certificates", 0).below(RENEWAL_DELAY_MILLIS_MAX);
         loop {
             let Some(next_change_at) = self.next_change_after(sim_millis()) else {
@@ -162,7 +167,7 @@ impl Renewals {
             let now = sim_millis();
             let is_expired = self.expiry(holder, now).is_some_and(|expiry| expiry <= now);
             if !is_expired {
-                reloader.renew(&self.credentials(holder)).expect("they are sound");
+                reloader.renew(&self.current_credentials(holder)).expect("they are sound");
             }
         }
     }

@@ -42,7 +42,7 @@ use crate::kit::trace::Trace;
 /// Longest time that a power loss waits for the next write, in milliseconds.
 const WRITE_WAIT_MILLIS_MAX: u64 = 200;
 
-/// Delay of [`Run::restart_soon`], in milliseconds.
+/// Delay of [`Run::schedule_restart`], in milliseconds.
 const RESTART_DELAY_MILLIS: u64 = 100;
 /// Factor by which a run may exceed its planned duration before turmoil stops it.
 const OVERRUN_FACTOR_MAX: u64 = 10;
@@ -59,7 +59,7 @@ pub fn run(scenario: &Scenario, options: Options, report: &mut Report) {
 
 /// A scheduled step of the plan of faults.
 struct FaultStep {
-    at: u64,
+    at_millis: u64,
     fault_index: usize,
     kind: StepKind,
 }
@@ -75,7 +75,7 @@ enum StepKind {
 /// A power loss that waits for a write.
 struct PendingCrash {
     fault_index: usize,
-    waiting_since: u64,
+    waiting_since_millis: u64,
 }
 
 /// Progress of an *operation*: a fault that an operator carries out, such as a forced recovery.
@@ -103,7 +103,7 @@ pub(super) struct Run {
     pub(super) pending_restarts: SortedMap<u64, u64>,
     /// Old copies of disks, by the index of the fault that will put them back.
     old_disk_images: SortedMap<usize, Image>,
-    pub(super) operation: OperationProgress,
+    pub(super) operation_progress: OperationProgress,
     pub(super) phases: Phases,
     /// Restarts with another version that are still to come.
     pub(super) version_changes: Vec<VersionChange>,
@@ -159,7 +159,7 @@ impl Run {
             pending_crashes: SortedMap::new(),
             pending_restarts: SortedMap::new(),
             old_disk_images: SortedMap::new(),
-            operation: OperationProgress::default(),
+            operation_progress: OperationProgress::default(),
             phases: Phases::default(),
             stopping_host: None,
             version_changes,
@@ -183,13 +183,13 @@ impl Run {
             self.now_millis = saturating_u64(sim.elapsed().as_millis());
             self.end_phase_if_done();
             self.apply_due_faults(&mut sim);
-            self.serve_programs(&mut sim);
+            self.handle_program_events(&mut sim);
             if let Err(error) = sim.step() {
                 lock(&self.shared.site.checkers)
                     .record_violation(Rule::Invariant, format!("a host stopped: {error}"));
             }
         }
-        self.finish();
+        self.run_final_checks();
     }
 
     fn add_hosts(&self, sim: &mut Sim<'_>) {
@@ -208,7 +208,7 @@ impl Run {
     }
 
     /// Runs the final checks: the replay of the flight recordings, linearizability, and the equality of the final states.
-    fn finish(&mut self) {
+    fn run_final_checks(&mut self) {
         let remaining_nodes = self.remaining_nodes();
         let history = lock(&self.shared.history);
         let mut checkers = lock(&self.shared.site.checkers);
@@ -218,7 +218,7 @@ impl Run {
         let coverage = &self.shared.site.coverage;
         for recording in lock(&self.shared.flight_recordings).drain(..) {
             let settings = RecorderSettings::from_seed(self.shared.site.seed);
-            settings.check(recording, &mut checkers, &mut lock(coverage));
+            settings.check_recording(recording, &mut checkers, &mut lock(coverage));
         }
         let linearizability_result =
             checkers.finish(&self.shared.app, &self.scenario, &history, &mut lock(coverage));
@@ -232,15 +232,15 @@ impl Run {
         for window in self.scenario.faults.iter_mut().filter(|window| window.ends == planned_end_millis) {
             window.ends = self.now_millis;
         }
-        for step in self.fault_steps.iter_mut().filter(|step| step.at == planned_end_millis) {
-            step.at = self.now_millis;
+        for step in self.fault_steps.iter_mut().filter(|step| step.at_millis == planned_end_millis) {
+            step.at_millis = self.now_millis;
         }
-        self.fault_steps.sort_by_key(|step| Reverse(step.at));
+        self.fault_steps.sort_by_key(|step| Reverse(step.at_millis));
     }
 
     fn apply_due_faults(&mut self, sim: &mut Sim<'_>) {
         while let Some(FaultStep { fault_index, kind: step_kind, .. }) =
-            self.fault_steps.pop_if(|step| step.at <= self.now_millis)
+            self.fault_steps.pop_if(|step| step.at_millis <= self.now_millis)
         {
             let window = self.scenario.faults[fault_index].clone();
             if step_kind == StepKind::CopyDisk {
@@ -274,7 +274,7 @@ impl Run {
         match &window.fault {
             Fault::PowerLoss { node } | Fault::TornWrites { node } | Fault::ReorderedWrites { node } => {
                 self.pending_crashes
-                    .insert(*node, PendingCrash { fault_index, waiting_since: self.now_millis });
+                    .insert(*node, PendingCrash { fault_index, waiting_since_millis: self.now_millis });
             }
             Fault::Restart { node } => {
                 self.crash(sim, *node, CrashMode::Killed);
@@ -292,7 +292,7 @@ impl Run {
             Fault::OldDisk { node, .. } => {
                 self.crash(sim, *node, CrashMode::Killed);
                 let Some(image) = self.old_disk_images.remove(&fault_index) else { return };
-                let has_changed = lock(&self.hardware(*node).disk).replace(image);
+                let has_changed = lock(&self.hardware(*node).disk).load_image(image);
                 if has_changed {
                     lock(&self.shared.site.checkers).on_disk_reverted(*node);
                     self.count_effect(*node, kind);
@@ -301,7 +301,7 @@ impl Run {
             Fault::BitRot { node } => {
                 self.crash(sim, *node, CrashMode::Killed);
                 let mut rng = self.shared.site.seed.stream("bit rot", window.id);
-                let flip_count = lock(&self.hardware(*node).disk).flip_bits(&mut rng);
+                let flip_count = lock(&self.hardware(*node).disk).inject_bit_rot(&mut rng);
                 if flip_count > 0 {
                     lock(&self.shared.site.checkers).on_bit_rot(*node);
                     self.count_effect(*node, kind);
@@ -365,7 +365,7 @@ impl Run {
                 if lock(&self.shared.site.node_faults).had_effect(window.id) {
                     // The node finds the misdirected write when it reads its disk again, so it restarts.
                     self.crash(sim, *node, CrashMode::Killed);
-                    self.restart_soon(*node);
+                    self.schedule_restart(*node);
                 }
             }
             _ => self.end_operation(sim, window),
@@ -382,7 +382,7 @@ impl Run {
         let mut due_crashes = Vec::new();
         for (&node, crash) in self.pending_crashes.iter() {
             let is_writing = lock(&self.hardware(node).disk).is_writing();
-            if is_writing || self.now_millis >= crash.waiting_since + WRITE_WAIT_MILLIS_MAX {
+            if is_writing || self.now_millis >= crash.waiting_since_millis + WRITE_WAIT_MILLIS_MAX {
                 due_crashes.push((node, crash.fault_index));
             }
         }
@@ -404,7 +404,7 @@ impl Run {
         let stream_key = process_key(node, *lock(&hardware.start_count));
         let mut rng = self.shared.site.seed.stream("power loss", stream_key);
         // Crash the disk first: writes that a process makes while it ends must not be saved.
-        let interrupted_write = lock(&hardware.disk).cut(crash_mode, &mut rng);
+        let interrupted_write = lock(&hardware.disk).crash(crash_mode, &mut rng);
         // Announce the next process already, so that the coverage forgets what it has seen of this one.
         lock(&self.shared.site.coverage).on_start(node);
         hardware.pause_gate.open();
@@ -413,7 +413,7 @@ impl Run {
     }
 
     /// Schedules the restart of a node's host after [`RESTART_DELAY_MILLIS`].
-    pub(super) fn restart_soon(&mut self, node: u64) {
+    pub(super) fn schedule_restart(&mut self, node: u64) {
         self.pending_restarts.insert(node, self.now_millis + RESTART_DELAY_MILLIS);
     }
 
@@ -455,16 +455,16 @@ fn fault_steps(faults: &[Window]) -> Vec<FaultStep> {
     for (fault_index, window) in faults.iter().enumerate() {
         if let Fault::OldDisk { age: age_millis, .. } = &window.fault {
             fault_steps.push(FaultStep {
-                at: window.begins.saturating_sub(*age_millis),
+                at_millis: window.begins.saturating_sub(*age_millis),
                 fault_index,
                 kind: StepKind::CopyDisk,
             });
         }
-        fault_steps.push(FaultStep { at: window.begins, fault_index, kind: StepKind::Begin });
-        fault_steps.push(FaultStep { at: window.ends, fault_index, kind: StepKind::End });
+        fault_steps.push(FaultStep { at_millis: window.begins, fault_index, kind: StepKind::Begin });
+        fault_steps.push(FaultStep { at_millis: window.ends, fault_index, kind: StepKind::End });
     }
     // Steps are popped from the end. The sort is stable, so steps at the same time are popped in the order of the plan.
     fault_steps.reverse();
-    fault_steps.sort_by_key(|step| Reverse(step.at));
+    fault_steps.sort_by_key(|step| Reverse(step.at_millis));
     fault_steps
 }

@@ -62,7 +62,7 @@ impl Worker {
             let client = if are_faults_over { &self.long_timeout_client } else { &self.short_timeout_client };
             ticket.operation += 1;
             let call = self.app.call(&mut app_memory, ticket, &mut rng);
-            lock(&self.history).call(ticket, call.clone(), sim_nanos());
+            lock(&self.history).record_call(ticket, call.clone(), sim_nanos());
             let is_cancelled_if_slow = self.actor.injects_fault_one_in(CANCEL_ONE_IN);
             let timeout_millis = if is_cancelled_if_slow {
                 rng.between(CANCEL_AFTER_MILLIS.start, CANCEL_AFTER_MILLIS.end)
@@ -98,9 +98,9 @@ impl Worker {
             Record::Outcome { client: ticket.client, operation: ticket.operation, outcome: outcome.name() };
         lock(&self.trace).record(sim_nanos(), &record);
         let mut history = lock(&self.history);
-        history.end(ticket, sim_nanos(), outcome);
+        history.record_outcome(ticket, sim_nanos(), outcome);
         if let Some(operation) = history.find(ticket) {
-            self.actor.report(WorkloadEvent::Called(operation.into()));
+            self.actor.report(WorkloadEvent::CallEnded(operation.into()));
         }
     }
 }

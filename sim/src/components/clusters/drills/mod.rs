@@ -28,5 +28,5 @@ use crate::kit::runtime::panics::catch_panic;
 pub fn run_seed(seed: u64, verbose: bool) -> Outcome {
     let mut site = Site::new(Fleet::new(Seed::new(seed).stream("drills", 0), verbose));
     let result = catch_panic(|| operator::operate(&mut site));
-    Outcome { marks: site.marks.including(Mark::ALL), violation: result.err(), ..Outcome::default() }
+    Outcome { marks: site.marks.with_unreached(Mark::ALL), violation: result.err(), ..Outcome::default() }
 }

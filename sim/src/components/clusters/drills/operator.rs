@@ -12,9 +12,9 @@ use super::marks::Mark;
 use super::site::{HOST_COUNT, Site};
 use super::takeover::TakeoverModel;
 use crate::cluster::world::identities::node_id;
-use crate::components::clusters::host::{HostNumber, Installation, RecoveryCommand, address};
+use crate::components::clusters::host::{HostNumber, Installation, RecoveryCommand, host_address};
 
-const STEP_COUNT: usize = 12;
+const ACTION_COUNT: usize = 12;
 /// Time within which the nodes that a recovery has left behind contact the recovered cluster.
 const CONTACT_TIMEOUT_MILLIS: u64 = 1000;
 /// Time within which a superseded node halts after it has contacted its successor.
@@ -44,7 +44,7 @@ enum Action {
 }
 
 /// Each action with its weight.
-const ACTIONS: [(Action, usize); 10] = [
+const ACTION_WEIGHTS: [(Action, usize); 10] = [
     (Action::BackUp, 1),
     (Action::Replace, 4),
     (Action::Move, 1),
@@ -75,16 +75,16 @@ struct Operator<'a> {
 /// Sets up production, and performs random actions.
 pub(super) fn operate(site: &mut Site) {
     let actions: Vec<Action> =
-        ACTIONS.into_iter().flat_map(|(action, weight)| vec![action; weight]).collect();
+        ACTION_WEIGHTS.into_iter().flat_map(|(action, weight)| vec![action; weight]).collect();
     let mut operator = Operator { site, backups: Vec::new(), highest_node_id: 0 };
     operator.bootstrap();
-    for _ in 0..STEP_COUNT {
+    for _ in 0..ACTION_COUNT {
         let action = operator.site.fleet.pick(&actions);
         operator.perform(action);
         let delay_millis = operator.site.fleet.pick(&[0, 1000, 4000, 4000, 8000]);
         operator.site.run_for_millis(delay_millis);
         operator.site.check_availability();
-        if operator.site.takeover_model.has_takeover {
+        if operator.site.takeover_model.has_seen_takeover {
             operator.resume_production();
         }
     }
@@ -136,7 +136,7 @@ impl Operator<'_> {
             candidates = retired_hosts;
         }
         let host = site.fleet.pick(&candidates);
-        site.fleet.stop(host);
+        site.fleet.stop_process(host);
         host
     }
 
@@ -184,7 +184,7 @@ impl Operator<'_> {
     /// Starts a stopped member on a host.
     fn start_member_on(&mut self, member: NodeId, host: HostNumber) {
         let mut installation = self.site.installation_of(member);
-        installation.config.address = address(host);
+        installation.config.address = host_address(host);
         self.site.start_member(host, installation);
     }
 
@@ -220,7 +220,7 @@ impl Operator<'_> {
     fn replace_member(&mut self, member: NodeId) {
         let host = self.vacate_random_host();
         self.add_member(host);
-        if self.site.takeover_model.has_takeover {
+        if self.site.takeover_model.has_seen_takeover {
             self.resume_production();
         }
         let other_member = self.random_member();
@@ -264,9 +264,9 @@ impl Operator<'_> {
         let mut installation = fleet.pick(&self.backups);
         let recovery_command = fleet.pick(&[RecoveryCommand::Recover, RecoveryCommand::Restore]);
         let gets_new_cluster_id = fleet.rng.chance(1, 3);
-        installation.config.address = address(host);
+        installation.config.address = host_address(host);
         fleet.begin_generation(&mut installation, recovery_command, gets_new_cluster_id);
-        fleet.install(host, installation);
+        fleet.install_and_start(host, installation);
         let lineage = fleet.node(host).lineage().expect("a backup of production has a lineage");
         let keeps_member_id = recovery_command == RecoveryCommand::Recover;
         self.site.takeover_model.add_test_system(lineage, keeps_member_id);
@@ -292,7 +292,7 @@ impl Operator<'_> {
             |id: &NodeId| leader.membership().is_some_and(|membership| !membership.has_known(*id));
         let id = (1..=u64::MAX).map(node_id).find(is_unused).expect("few IDs are used");
         let joiner = site.new_installation(id, host, &[leader_host], leader.lineage());
-        site.fleet.install(host, joiner);
+        site.fleet.install_and_start(host, joiner);
         site.marks.add(Mark::DrillJoined, 1);
         site.marks.add_if(Mark::RetiredHost, site.hosts_used_by_production.contains(&host));
     }
@@ -312,7 +312,7 @@ impl Operator<'_> {
         let site = &mut *self.site;
         for host in site.fleet.running_hosts() {
             if !site.has_member_on(host) {
-                site.fleet.stop(host);
+                site.fleet.stop_process(host);
             }
         }
         // Members that have already seen the takeover still halt, and make the others halt.
@@ -360,7 +360,7 @@ impl Operator<'_> {
         } else {
             self.site.member_hosts[&replaced_member]
         };
-        installation.config.address = address(host);
+        installation.config.address = host_address(host);
         // If both the survivor and a lost node moved, they could not find each other.
         let may_lost_nodes_move = !moves_to_new_host && replaced_member == survivor;
         let mut lost_nodes = Vec::new();
@@ -368,7 +368,7 @@ impl Operator<'_> {
             let mut lost_installation = self.site.installation_of(member);
             if may_lost_nodes_move && self.site.fleet.rng.chance(1, 3) {
                 let new_host = self.vacate_random_host();
-                lost_installation.config.address = address(new_host);
+                lost_installation.config.address = host_address(new_host);
                 // This also keeps later calls of `vacate_random_host` from choosing the same host.
                 self.site.member_hosts.insert(member, new_host);
             }
@@ -378,7 +378,7 @@ impl Operator<'_> {
         let site = &mut *self.site;
         // The test systems are generations of the lost cluster too, so they must not meet the new one.
         for host in site.fleet.running_hosts() {
-            site.fleet.stop(host);
+            site.fleet.stop_process(host);
         }
         // Generations are ordered by the wall clock, so the wait makes the new one the latest.
         site.run_for_millis(1000);
@@ -412,14 +412,14 @@ impl Operator<'_> {
                 // In the first round, the node has not halted yet, so there is nothing to undo.
                 let had_halted = undo_halt(&mut installation);
                 assert_eq!(had_halted, is_second_round, "the disk of host {host} records why it has halted");
-                site.fleet.install(host, installation);
+                site.fleet.install_and_start(host, installation);
             }
             site.run_for_millis(CONTACT_TIMEOUT_MILLIS);
             let mut request_ids = Vec::new();
             // Each lost node that still runs gets one command per second.
             for _ in 0..HALT_TIMEOUT_MILLIS / 1000 {
                 for host in site.fleet.hosts_with_lineage(lost_lineage) {
-                    request_ids.push(site.fleet.propose(host));
+                    request_ids.push(site.fleet.propose_command(host));
                 }
                 site.run_for_millis(1000);
             }

@@ -13,7 +13,7 @@ use super::takeover::TakeoverModel;
 use crate::cluster::world::identities::node_id;
 use crate::components::MarkCounts;
 use crate::components::clusters::fleet::Fleet;
-use crate::components::clusters::host::{HostNumber, Installation, address};
+use crate::components::clusters::host::{HostNumber, Installation, host_address};
 use crate::components::clusters::journal::Journal;
 
 /// Hosts are numbered from 1 to this.
@@ -45,9 +45,9 @@ pub(super) struct Site {
 
 impl Site {
     pub(super) fn new(mut fleet: Fleet) -> Site {
-        fleet.dns = (1..=HOST_COUNT).map(|host| (address(host), host)).collect();
+        fleet.dns = (1..=HOST_COUNT).map(|host| (host_address(host), host)).collect();
         // Each node replaces the ID, the address and the peers of this template.
-        let mut config = Config::new(node_id(1), address(1), BTreeSet::new());
+        let mut config = Config::new(node_id(1), host_address(1), BTreeSet::new());
         config.timing.heartbeat_interval = Duration::from_millis(160);
         config.limits.founding_delay = Duration::from_millis(400);
         config.limits.snapshot_entries = fleet.pick(&[4, 30, 1000]);
@@ -78,8 +78,8 @@ impl Site {
         peer_hosts: &[HostNumber],
         expected_lineage: Option<Lineage>,
     ) -> Installation {
-        let peers = peer_hosts.iter().copied().filter(|peer| *peer != host).map(address).collect();
-        let config = Config { id, address: address(host), peers, ..self.template.config.clone() };
+        let peers = peer_hosts.iter().copied().filter(|peer| *peer != host).map(host_address).collect();
+        let config = Config { id, address: host_address(host), peers, ..self.template.config.clone() };
         Installation { config, expected_lineage, ..self.template.clone() }
     }
 
@@ -87,12 +87,12 @@ impl Site {
         self.member_hosts.insert(installation.config.id, host);
         self.members_expected_down.remove(&installation.config.id);
         self.hosts_used_by_production.insert(host);
-        self.fleet.install(host, installation);
+        self.fleet.install_and_start(host, installation);
     }
 
     pub(super) fn stop_member(&mut self, member: NodeId) {
         self.members_expected_down.insert(member);
-        self.fleet.stop(self.member_hosts[&member]);
+        self.fleet.stop_process(self.member_hosts[&member]);
         // Production recognizes a test system as a copy once it has run beside a member for some time. At lower levels,
         // production keeps this knowledge only in memory, so the stop of a member can lose it.
         if self.template.config.limits.feature_level_max < COPIES_RECORDED_LEVEL {
@@ -125,11 +125,11 @@ impl Site {
             let listed_address = |member: NodeId| match directory.find(member) {
                 Some(record) => record.address.clone(),
                 // An initial voter that is not listed yet began on the host whose number is its ID.
-                None => address(member.value()),
+                None => host_address(member.value()),
             };
             self.member_hosts
                 .iter()
-                .all(|(member, member_host)| listed_address(*member) == address(*member_host))
+                .all(|(member, member_host)| listed_address(*member) == host_address(*member_host))
         })
     }
 
@@ -146,7 +146,7 @@ impl Site {
             if let Some(production_lineage) = self.production_lineage {
                 self.takeover_model.observe(&self.fleet, production_lineage, &self.member_hosts);
             }
-            if !self.takeover_model.has_takeover {
+            if !self.takeover_model.has_seen_takeover {
                 self.check_members();
             }
         }
@@ -155,7 +155,7 @@ impl Site {
     /// Lets time pass until the condition holds or there is a takeover. Panics with `goal` after a timeout.
     pub(super) fn wait_for(&mut self, goal: &str, mut condition: impl FnMut(&mut Site) -> bool) {
         for _ in 0..WAIT_TIMEOUT_MILLIS / CHECK_INTERVAL_MILLIS {
-            if self.takeover_model.has_takeover || condition(self) {
+            if self.takeover_model.has_seen_takeover || condition(self) {
                 return;
             }
             self.run_for_millis(CHECK_INTERVAL_MILLIS);
@@ -192,7 +192,7 @@ impl Site {
                 }
             }
             // This is the first attempt, or a retry after a rejection.
-            request_id = site.leader_host().map(|leader_host| site.fleet.propose(leader_host));
+            request_id = site.leader_host().map(|leader_host| site.fleet.propose_command(leader_host));
             false
         });
         command_index
@@ -215,7 +215,7 @@ impl Site {
         let Some(leader_host) = self.leader_host() else { return };
         for (node, record) in self.fleet.node(leader_host).cluster_state().directory().iter() {
             let is_on_production_host =
-                self.hosts_used_by_production.iter().any(|host| address(*host) == record.address);
+                self.hosts_used_by_production.iter().any(|host| host_address(*host) == record.address);
             assert!(
                 self.member_hosts.contains_key(&node) && is_on_production_host,
                 "production has admitted node {node} of a test system"

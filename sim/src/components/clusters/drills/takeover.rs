@@ -15,7 +15,7 @@ use rivven_cluster::sorted_map::SortedMap;
 use rivven_cluster::time::Instant;
 
 use crate::components::clusters::fleet::Fleet;
-use crate::components::clusters::host::{HostNumber, address};
+use crate::components::clusters::host::{HostNumber, host_address};
 
 /// Time for which a test system must run beside a member until production recognizes it as a copy.
 const COEXISTENCE_MIN: Duration = Duration::from_secs(3);
@@ -25,7 +25,7 @@ struct TestSystem {
     /// Its cluster ID and generation.
     lineage: Lineage,
     /// Whether its node has the ID of the member that it was copied from. `recover` keeps the ID, and `restore` does not.
-    is_recovered: bool,
+    keeps_member_id: bool,
     /// For each member, how long production has seen this system while the member ran.
     ///
     /// An interruption resets the time, unless it has reached [`COEXISTENCE_MIN`].
@@ -40,16 +40,12 @@ pub(super) struct TakeoverModel {
     /// Time of the last call of [`observe`](Self::observe).
     observed_at: Instant,
     /// Whether there was a takeover since the operator last repaired production.
-    pub(super) has_takeover: bool,
+    pub(super) has_seen_takeover: bool,
 }
 
 impl TakeoverModel {
     pub(super) fn add_test_system(&mut self, lineage: Lineage, keeps_member_id: bool) {
-        self.test_systems.push(TestSystem {
-            lineage,
-            is_recovered: keeps_member_id,
-            coexistence: SortedMap::new(),
-        });
+        self.test_systems.push(TestSystem { lineage, keeps_member_id, coexistence: SortedMap::new() });
     }
 
     /// Resets the coexistence times of all members except `member`.
@@ -109,11 +105,11 @@ impl TakeoverModel {
                 let listed_address = self.directory.find(*member).map(|record| &record.address);
                 // Each host has a fixed address.
                 let has_member_address =
-                    |host: &HostNumber| host == member_host || listed_address == Some(&address(*host));
+                    |host: &HostNumber| host == member_host || listed_address == Some(&host_address(*host));
                 let occupies_member_place =
                     system_hosts.iter().any(has_member_address) || system.claims_identity_of(fleet, *member);
                 if occupies_member_place && !is_member_available && !system.is_recognized_copy_of(*member) {
-                    self.has_takeover = true;
+                    self.has_seen_takeover = true;
                 }
             }
         }
@@ -122,7 +118,7 @@ impl TakeoverModel {
 
 impl TestSystem {
     fn claims_identity_of(&self, fleet: &Fleet, member: NodeId) -> bool {
-        self.is_recovered
+        self.keeps_member_id
             && fleet.hosts_with_lineage(self.lineage).into_iter().any(|host| fleet.node(host).id() == member)
     }
 

@@ -13,7 +13,7 @@ use crate::components::replicas::world::{EMPTY_LOG_END, Packet, SETTINGS, World}
 use crate::components::shared::Shared;
 
 /// Time after which a lagging replica is removed from the ISR.
-pub(super) const LAG_MAX: Duration = SETTINGS.lag_max;
+pub(super) const REPLICA_LAG_MAX: Duration = SETTINGS.lag_max;
 /// Number of rounds after which nothing changes any more without a new event.
 const SETTLING_ROUNDS: usize = 12;
 
@@ -50,7 +50,7 @@ fn host_index(node: u64) -> usize {
     to_usize(node - 1)
 }
 
-fn sorted_numbers(nodes: &[NodeId]) -> Vec<u64> {
+fn sorted_node_numbers(nodes: &[NodeId]) -> Vec<u64> {
     let mut numbers: Vec<u64> = nodes.iter().map(|node| node.value()).collect();
     numbers.sort_unstable();
     numbers
@@ -61,7 +61,7 @@ impl Fixture {
     pub(super) fn new(verbose: bool) -> Fixture {
         let world = World::scripted(verbose);
         let mut fixture = Fixture { world, nodes_without_metadata: Vec::new(), cut_links: Vec::new() };
-        fixture.run_rounds();
+        fixture.settle();
         fixture
     }
 
@@ -76,11 +76,11 @@ impl Fixture {
 
     /// Returns the in-sync replicas, in ascending order.
     pub(super) fn isr(&self) -> Vec<u64> {
-        sorted_numbers(&self.partition_metadata().in_sync)
+        sorted_node_numbers(&self.partition_metadata().in_sync)
     }
 
     pub(super) fn replicas(&self) -> Vec<u64> {
-        sorted_numbers(&self.partition_metadata().replicas)
+        sorted_node_numbers(&self.partition_metadata().replicas)
     }
 
     pub(super) fn leader(&self) -> Option<u64> {
@@ -118,7 +118,7 @@ impl Fixture {
     }
 
     pub(super) fn log_end(&self, node: u64) -> u64 {
-        self.world.hosts[host_index(node)].log.end()
+        self.world.hosts[host_index(node)].log.end_offset()
     }
 
     /// Returns the values of the records in a node's log.
@@ -223,7 +223,7 @@ impl Fixture {
     }
 
     /// Returns the result of the write of the record with this value.
-    pub(super) fn outcome(&self, value: u64) -> WriteOutcome {
+    pub(super) fn write_outcome(&self, value: u64) -> WriteOutcome {
         // The ID of a request is the value of its record.
         let Some(reply) = self.world.produce_replies.iter().find(|reply| reply.request_id.value() == value)
         else {
@@ -239,14 +239,14 @@ impl Fixture {
     }
 
     /// Syncs everything in a node's log to its disk.
-    pub(super) fn sync(&mut self, node: u64) {
-        self.world.sync(host_index(node));
+    pub(super) fn sync_log(&mut self, node: u64) {
+        self.world.sync_disk(host_index(node));
         self.world.check_invariants();
     }
 
     /// Sends a fetch from a node to its leader.
     pub(super) fn send_fetch_from(&mut self, node: u64) {
-        self.world.fetch(host_index(node));
+        self.world.send_fetch(host_index(node));
     }
 
     /// Lets a node apply the latest *view*, which is a version of the partition's metadata.
@@ -313,7 +313,7 @@ impl Fixture {
     }
 
     /// Runs [`SETTLING_ROUNDS`] rounds, in which all nodes except `idle_nodes` apply metadata, sync and fetch.
-    pub(super) fn run_rounds_without(&mut self, idle_nodes: &[u64]) {
+    pub(super) fn settle_with_idle_nodes(&mut self, idle_nodes: &[u64]) {
         for _ in 0..SETTLING_ROUNDS {
             let nodes = self.world.hosts.iter().map(|host| host.node.value());
             let working_nodes: Vec<u64> = nodes.filter(|node| !idle_nodes.contains(node)).collect();
@@ -321,7 +321,7 @@ impl Fixture {
                 if !self.nodes_without_metadata.contains(&node) {
                     self.apply_metadata(node);
                 }
-                self.sync(node);
+                self.sync_log(node);
                 self.send_fetch_from(node);
             }
             self.deliver_all();
@@ -329,23 +329,23 @@ impl Fixture {
     }
 
     /// Runs [`SETTLING_ROUNDS`] rounds without an idle node. No time passes.
-    pub(super) fn run_rounds(&mut self) {
-        self.run_rounds_without(&[]);
+    pub(super) fn settle(&mut self) {
+        self.settle_with_idle_nodes(&[]);
     }
 
     /// Lets time pass, in which all nodes except `idle_nodes` do their work.
-    pub(super) fn run_for_without(&mut self, duration: Duration, idle_nodes: &[u64]) {
+    pub(super) fn run_with_idle_nodes_for(&mut self, duration: Duration, idle_nodes: &[u64]) {
         const TICK: Duration = Duration::from_millis(50);
         let mut remaining = duration;
         while !remaining.is_zero() {
             self.world.advance_clock(TICK);
-            self.run_rounds_without(idle_nodes);
+            self.settle_with_idle_nodes(idle_nodes);
             remaining = remaining.saturating_sub(TICK);
         }
     }
 
     pub(super) fn run_for(&mut self, duration: Duration) {
-        self.run_for_without(duration, &[]);
+        self.run_with_idle_nodes_for(duration, &[]);
     }
 
     /// Advances the clock in one jump. Timers fire, but no node syncs or fetches.
@@ -361,7 +361,7 @@ impl Fixture {
     }
 
     pub(super) fn log_start(&self, node: u64) -> u64 {
-        self.world.hosts[host_index(node)].log.start
+        self.world.hosts[host_index(node)].log.start_offset
     }
 
     pub(super) fn is_isr_proposal(packet: &Packet) -> bool {

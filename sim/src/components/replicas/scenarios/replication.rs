@@ -7,13 +7,13 @@ use core::time::Duration;
 
 use rivven_cluster::partition::replica::io::Acks;
 
-use super::fixture::{Fixture, LAG_MAX, WriteOutcome};
+use super::fixture::{Fixture, REPLICA_LAG_MAX, WriteOutcome};
 use crate::components::replicas::world::Packet;
 
 /// Lets node 3 lag until it is removed from the ISR.
 fn drop_node_3_from_isr(fixture: &mut Fixture) {
     fixture.write_to(1);
-    fixture.run_for_without(LAG_MAX * 2, &[3]);
+    fixture.run_with_idle_nodes_for(REPLICA_LAG_MAX * 2, &[3]);
     assert_eq!(fixture.isr(), [1, 2]);
 }
 
@@ -22,7 +22,7 @@ fn propose_node_3_for_isr(fixture: &mut Fixture) -> Vec<Packet> {
     const FETCHES_MAX: usize = 6;
     for _ in 0..FETCHES_MAX {
         fixture.apply_metadata(3);
-        fixture.sync(3);
+        fixture.sync_log(3);
         fixture.send_fetch_from(3);
         let held_packets = fixture.deliver_all_except(Fixture::is_isr_proposal);
         if !held_packets.is_empty() {
@@ -39,15 +39,15 @@ pub(super) fn isr_expansion_in_flight(fixture: &mut Fixture) {
     let proposal = propose_node_3_for_isr(fixture);
     let high_watermark_before = fixture.high_watermark(1);
     let value = fixture.write_to(1);
-    fixture.run_rounds_without(&[3]);
-    assert_eq!(fixture.outcome(value), WriteOutcome::Pending, "it waits for node 3");
+    fixture.settle_with_idle_nodes(&[3]);
+    assert_eq!(fixture.write_outcome(value), WriteOutcome::Pending, "it waits for node 3");
     assert_eq!(fixture.high_watermark(1), high_watermark_before, "it waits for node 3");
     fixture.deliver(proposal);
     assert_eq!(fixture.isr(), [1, 2, 3]);
     fixture.crash(1);
     fixture.fence(1);
     fixture.elect(3);
-    fixture.run_rounds_without(&[1]);
+    fixture.settle_with_idle_nodes(&[1]);
     assert_eq!(fixture.log_values(3).len(), 1, "a leader has what was committed, and need not have more");
     assert_eq!(fixture.truncation_count(2), 1);
 }
@@ -56,17 +56,17 @@ pub(super) fn isr_expansion_in_flight(fixture: &mut Fixture) {
 /// it and it was accepted.
 pub(super) fn lost_isr_shrink(fixture: &mut Fixture) {
     let value = fixture.write_to(1);
-    fixture.run_rounds_without(&[3]);
-    fixture.advance_clock(LAG_MAX * 2);
+    fixture.settle_with_idle_nodes(&[3]);
+    fixture.advance_clock(REPLICA_LAG_MAX * 2);
     // The proposals are taken off the network, and never delivered.
     let lost_proposals = fixture.intercept(Fixture::is_isr_proposal);
     assert!(!lost_proposals.is_empty(), "it asks");
-    fixture.run_rounds_without(&[3]);
-    assert_eq!(fixture.outcome(value), WriteOutcome::Pending);
+    fixture.settle_with_idle_nodes(&[3]);
+    assert_eq!(fixture.write_outcome(value), WriteOutcome::Pending);
     assert_eq!(fixture.isr(), [1, 2, 3]);
-    fixture.advance_clock(LAG_MAX * 2);
-    fixture.run_rounds_without(&[3]);
-    assert_eq!(fixture.outcome(value), WriteOutcome::Acknowledged);
+    fixture.advance_clock(REPLICA_LAG_MAX * 2);
+    fixture.settle_with_idle_nodes(&[3]);
+    assert_eq!(fixture.write_outcome(value), WriteOutcome::Acknowledged);
     assert_eq!(fixture.isr(), [1, 2]);
 }
 
@@ -86,11 +86,11 @@ pub(super) fn duplicated_isr_expansion(fixture: &mut Fixture) {
         let value = fixture.write_to(1);
         // Node 2 fetches the record, both nodes sync it, and node 2 reports that. Node 3 does not fetch.
         for node in [2, 1, 2] {
-            fixture.sync(node);
+            fixture.sync_log(node);
             fixture.send_fetch_from(node);
             fixture.deliver_all();
         }
-        assert_eq!(fixture.outcome(value), WriteOutcome::Pending, "node 3 may still be admitted");
+        assert_eq!(fixture.write_outcome(value), WriteOutcome::Pending, "node 3 may still be admitted");
         if is_invalidated_first {
             fixture.deliver(invalidating_proposal);
             fixture.deliver(proposal);
@@ -99,8 +99,8 @@ pub(super) fn duplicated_isr_expansion(fixture: &mut Fixture) {
             fixture.deliver(invalidating_proposal);
         }
         assert_eq!(fixture.isr().contains(&3), !is_invalidated_first);
-        fixture.run_for(LAG_MAX);
-        assert_eq!(fixture.outcome(value), WriteOutcome::Acknowledged);
+        fixture.run_for(REPLICA_LAG_MAX);
+        assert_eq!(fixture.write_outcome(value), WriteOutcome::Acknowledged);
         assert_eq!(fixture.isr(), [1, 2, 3]);
     }
 }
@@ -108,22 +108,22 @@ pub(super) fn duplicated_isr_expansion(fixture: &mut Fixture) {
 /// A leader that does not learn that it was replaced commits nothing, and the records that it appends are truncated.
 pub(super) fn leader_cut_off(fixture: &mut Fixture) {
     let committed_value = fixture.write_to(1);
-    fixture.run_rounds();
+    fixture.settle();
     fixture.cut_off_metadata(1);
     // Node 2 becomes the leader.
     fixture.fence(1);
-    fixture.run_rounds();
+    fixture.settle();
     let uncommitted_value = fixture.write_to(1);
     let value = fixture.write_to(2);
-    fixture.run_for(LAG_MAX * 3);
-    assert_eq!(fixture.outcome(uncommitted_value), WriteOutcome::Pending);
-    assert_eq!(fixture.outcome(value), WriteOutcome::Acknowledged);
+    fixture.run_for(REPLICA_LAG_MAX * 3);
+    assert_eq!(fixture.write_outcome(uncommitted_value), WriteOutcome::Pending);
+    assert_eq!(fixture.write_outcome(value), WriteOutcome::Acknowledged);
     assert_eq!(fixture.leader(), Some(2));
     assert_eq!(fixture.isr(), [2, 3]);
     fixture.restore_metadata(1);
     fixture.unfence(1);
-    fixture.run_rounds();
-    assert_eq!(fixture.outcome(uncommitted_value), WriteOutcome::Ambiguous);
+    fixture.settle();
+    assert_eq!(fixture.write_outcome(uncommitted_value), WriteOutcome::Ambiguous);
     assert_eq!(fixture.log_values(1), [committed_value, value]);
     assert_eq!(fixture.truncation_count(1), 1);
 }
@@ -132,23 +132,27 @@ pub(super) fn leader_cut_off(fixture: &mut Fixture) {
 pub(super) fn follower_cut_off(fixture: &mut Fixture) {
     fixture.cut_link(1, 3);
     let value = fixture.write_to(1);
-    fixture.run_rounds();
-    assert_eq!(fixture.outcome(value), WriteOutcome::Pending);
-    fixture.run_for(LAG_MAX * 2);
-    assert_eq!(fixture.outcome(value), WriteOutcome::Acknowledged);
+    fixture.settle();
+    assert_eq!(fixture.write_outcome(value), WriteOutcome::Pending);
+    fixture.run_for(REPLICA_LAG_MAX * 2);
+    assert_eq!(fixture.write_outcome(value), WriteOutcome::Acknowledged);
     assert_eq!(fixture.isr(), [1, 2]);
     fixture.restore_links();
-    fixture.run_for(LAG_MAX);
+    fixture.run_for(REPLICA_LAG_MAX);
     assert_eq!(fixture.isr(), [1, 2, 3]);
 }
 
 /// Some leader epochs have no record. The logs can still be compared, and are truncated once.
 pub(super) fn elections_without_writes(fixture: &mut Fixture) {
     let committed_value = fixture.write_to(1);
-    fixture.run_rounds();
+    fixture.settle();
     let uncommitted_value = fixture.write_to_with_acks(1, Acks::Leader);
-    fixture.sync(1);
-    assert_eq!(fixture.outcome(uncommitted_value), WriteOutcome::Acknowledged, "the leader alone was enough");
+    fixture.sync_log(1);
+    assert_eq!(
+        fixture.write_outcome(uncommitted_value),
+        WriteOutcome::Acknowledged,
+        "the leader alone was enough"
+    );
     // Node 1 learns of none of these elections.
     for node in [2, 3, 2] {
         fixture.elect(node);
@@ -156,8 +160,8 @@ pub(super) fn elections_without_writes(fixture: &mut Fixture) {
         fixture.apply_metadata(3);
     }
     let value = fixture.write_to(2);
-    fixture.run_rounds();
-    assert_eq!(fixture.outcome(value), WriteOutcome::Acknowledged);
+    fixture.settle();
+    assert_eq!(fixture.write_outcome(value), WriteOutcome::Acknowledged);
     for node in [1, 2, 3] {
         let expected_truncations = if node == 1 { 1 } else { 0 };
         assert_eq!(fixture.log_values(node), [committed_value, value]);
@@ -170,23 +174,23 @@ pub(super) fn elections_without_writes(fixture: &mut Fixture) {
 /// is not added to the ISR yet.
 pub(super) fn outdated_high_watermark(fixture: &mut Fixture) {
     fixture.write_to(1);
-    fixture.run_rounds();
+    fixture.settle();
     // Node 3 leaves the ISR. It still copies the second record.
     fixture.fence(3);
-    fixture.run_rounds();
+    fixture.settle();
     let second_value = fixture.write_to(1);
-    fixture.run_rounds();
-    assert_eq!(fixture.outcome(second_value), WriteOutcome::Acknowledged);
+    fixture.settle();
+    assert_eq!(fixture.write_outcome(second_value), WriteOutcome::Acknowledged);
     assert_eq!(fixture.log_end(3), 2);
     // Node 2 has the third record, and reports it. The answer to that fetch does not arrive.
     let third_value = fixture.write_to(1);
-    fixture.sync(1);
+    fixture.sync_log(1);
     fixture.send_fetch_from(2);
     fixture.deliver_all();
-    fixture.sync(2);
+    fixture.sync_log(2);
     fixture.send_fetch_from(2);
     fixture.deliver_all_except(Fixture::is_fetch_response);
-    assert_eq!(fixture.outcome(third_value), WriteOutcome::Acknowledged);
+    assert_eq!(fixture.write_outcome(third_value), WriteOutcome::Acknowledged);
     assert_eq!(fixture.high_watermark(1), 3);
     assert_eq!(fixture.high_watermark(2), 2);
     // Node 2 becomes the leader, with a high watermark that does not cover the third record.
@@ -202,7 +206,7 @@ pub(super) fn outdated_high_watermark(fixture: &mut Fixture) {
         .deliver_all_except(|packet| Fixture::is_fetch_response(packet) || Fixture::is_isr_proposal(packet));
     assert!(!held_packets.iter().any(Fixture::is_isr_proposal), "node 3 lacks what node 1 has committed");
     fixture.deliver(held_packets);
-    fixture.run_rounds_without(&[1]);
+    fixture.settle_with_idle_nodes(&[1]);
     assert_eq!(fixture.isr(), [2, 3]);
     assert_eq!(fixture.high_watermark(2), 3);
 }
@@ -214,20 +218,20 @@ pub(super) fn too_few_in_sync(fixture: &mut Fixture) {
     fixture.fence(3);
     fixture.apply_metadata(1);
     let rejected_value = fixture.write_to(1);
-    assert_eq!(fixture.outcome(rejected_value), WriteOutcome::Rejected);
+    assert_eq!(fixture.write_outcome(rejected_value), WriteOutcome::Rejected);
     assert_eq!(fixture.log_end(1), 0);
     fixture.unfence(2);
     fixture.unfence(3);
-    fixture.run_for(LAG_MAX);
+    fixture.run_for(REPLICA_LAG_MAX);
     let ambiguous_value = fixture.write_to(1);
     fixture.fence(2);
     fixture.fence(3);
     fixture.apply_metadata(1);
-    assert_eq!(fixture.outcome(ambiguous_value), WriteOutcome::Ambiguous);
+    assert_eq!(fixture.write_outcome(ambiguous_value), WriteOutcome::Ambiguous);
     assert_eq!(fixture.log_end(1), 1);
     fixture.unfence(2);
     fixture.unfence(3);
-    fixture.run_for(LAG_MAX);
+    fixture.run_for(REPLICA_LAG_MAX);
     assert_eq!(fixture.log_values(1), [ambiguous_value]);
     assert_eq!(fixture.high_watermark(1), 1);
 }
@@ -235,18 +239,18 @@ pub(super) fn too_few_in_sync(fixture: &mut Fixture) {
 /// A record that only the leader acknowledged is lost with the leader. No consumer has read it.
 pub(super) fn leader_only_write(fixture: &mut Fixture) {
     let lost_value = fixture.write_to_with_acks(1, Acks::Leader);
-    fixture.sync(1);
-    assert_eq!(fixture.outcome(lost_value), WriteOutcome::Acknowledged);
+    fixture.sync_log(1);
+    assert_eq!(fixture.write_outcome(lost_value), WriteOutcome::Acknowledged);
     assert_eq!(fixture.high_watermark(1), 0);
     fixture.crash(1);
     fixture.fence(1);
-    fixture.run_rounds_without(&[1]);
+    fixture.settle_with_idle_nodes(&[1]);
     let value = fixture.write_to(2);
-    fixture.run_rounds_without(&[1]);
+    fixture.settle_with_idle_nodes(&[1]);
     fixture.restart(1);
-    fixture.run_for(LAG_MAX);
+    fixture.run_for(REPLICA_LAG_MAX);
     assert_eq!(fixture.log_values(1), [value]);
-    assert_eq!(fixture.outcome(value), WriteOutcome::Acknowledged);
+    assert_eq!(fixture.write_outcome(value), WriteOutcome::Acknowledged);
 }
 
 /// While nothing can be committed, every replica has all committed records. A replica that does not keep up must not
@@ -257,21 +261,21 @@ pub(super) fn stalled_high_watermark(fixture: &mut Fixture) {
     fixture.fence(3);
     fixture.apply_metadata(1);
     fixture.write_to_with_acks(1, Acks::Leader);
-    fixture.sync(1);
+    fixture.sync_log(1);
     fixture.unfence(2);
     fixture.apply_metadata(1);
     fixture.apply_metadata(2);
-    fixture.advance_clock(LAG_MAX * 2);
+    fixture.advance_clock(REPLICA_LAG_MAX * 2);
     // Node 2 keeps fetching, but gets no response and thus never catches up.
     for _ in 0..UNANSWERED_FETCHES {
-        fixture.advance_clock(LAG_MAX / 2);
+        fixture.advance_clock(REPLICA_LAG_MAX / 2);
         fixture.send_fetch_from(2);
         let held_packets = fixture.deliver_all_except(|packet| {
             Fixture::is_fetch_response(packet) || Fixture::is_isr_proposal(packet)
         });
         assert!(!held_packets.iter().any(Fixture::is_isr_proposal), "it is not admitted");
     }
-    fixture.run_rounds();
+    fixture.settle();
     assert_eq!(fixture.isr(), [1, 2]);
 }
 
@@ -281,14 +285,14 @@ pub(super) fn leader_trims_past_follower(fixture: &mut Fixture) {
     drop_node_3_from_isr(fixture);
     fixture.write_to(1);
     fixture.write_to(1);
-    fixture.run_rounds_without(&[3]);
+    fixture.settle_with_idle_nodes(&[3]);
     let new_log_start = 2;
     fixture.trim(1, new_log_start);
-    fixture.run_rounds_without(&[3]);
+    fixture.settle_with_idle_nodes(&[3]);
     assert_eq!(fixture.log_start(1), new_log_start);
     assert_eq!(fixture.log_start(2), new_log_start);
     assert_eq!(fixture.log_end(3), 0);
-    fixture.run_for(LAG_MAX);
+    fixture.run_for(REPLICA_LAG_MAX);
     assert_eq!(fixture.log_start(3), new_log_start);
     assert_eq!(fixture.high_watermark(3), 3);
     assert_eq!(fixture.log_reset_count(3), 1);
@@ -298,9 +302,9 @@ pub(super) fn leader_trims_past_follower(fixture: &mut Fixture) {
 /// The clock jumps by an hour. A follower that has all records does not lag.
 pub(super) fn clock_jumps(fixture: &mut Fixture) {
     fixture.write_to(1);
-    fixture.run_rounds();
+    fixture.settle();
     fixture.advance_clock(Duration::from_hours(1));
-    fixture.run_rounds();
+    fixture.settle();
     assert_eq!(fixture.isr(), [1, 2, 3]);
     assert_eq!(fixture.isr_shrink_count(1), 0);
 }
@@ -308,27 +312,27 @@ pub(super) fn clock_jumps(fixture: &mut Fixture) {
 /// A new leader appends a record before any follower could fetch from it. No follower lags because of that.
 pub(super) fn first_write_after_election(fixture: &mut Fixture) {
     fixture.write_to(1);
-    fixture.run_rounds();
-    fixture.advance_clock(LAG_MAX * 10);
+    fixture.settle();
+    fixture.advance_clock(REPLICA_LAG_MAX * 10);
     fixture.elect(2);
     fixture.apply_metadata(2);
     let value = fixture.write_to(2);
     // A follower that has not fetched from the new leader yet has half of the lag timeout.
-    fixture.advance_clock(LAG_MAX / 2 - Duration::from_millis(50));
+    fixture.advance_clock(REPLICA_LAG_MAX / 2 - Duration::from_millis(50));
     assert!(fixture.intercept(Fixture::is_isr_proposal).is_empty(), "no replica is dropped from the ISR");
-    fixture.run_rounds();
-    assert_eq!(fixture.outcome(value), WriteOutcome::Acknowledged);
+    fixture.settle();
+    assert_eq!(fixture.write_outcome(value), WriteOutcome::Acknowledged);
     assert_eq!(fixture.isr_shrink_count(2), 0);
 }
 
 /// A follower never fetches from a new leader. It leaves the ISR before the full lag timeout has passed.
 pub(super) fn follower_never_fetches(fixture: &mut Fixture) {
     fixture.write_to(1);
-    fixture.run_rounds();
+    fixture.settle();
     fixture.elect(2);
     fixture.apply_metadata(2);
     let value = fixture.write_to(2);
-    fixture.run_for_without(LAG_MAX * 3 / 4, &[3]);
+    fixture.run_with_idle_nodes_for(REPLICA_LAG_MAX * 3 / 4, &[3]);
     assert_eq!(fixture.isr(), [1, 2]);
-    assert_eq!(fixture.outcome(value), WriteOutcome::Acknowledged);
+    assert_eq!(fixture.write_outcome(value), WriteOutcome::Acknowledged);
 }

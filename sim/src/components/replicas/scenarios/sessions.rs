@@ -6,14 +6,14 @@
 //! Nodes work only when the scenario lets them. To *settle*, they apply metadata, sync and fetch for some rounds, in which no time
 //! passes. As in Kafka, the controller *fences* a node that it considers down, which removes the node from the ISR.
 
-use super::fixture::{Fixture, LAG_MAX, WriteOutcome};
+use super::fixture::{Fixture, REPLICA_LAG_MAX, WriteOutcome};
 use crate::cluster::world::identities::node_id;
 
 /// A node sends a fetch, then crashes and loses its disk. The fetch arrives late, and is ignored, because it is from the node's
 /// previous process (KIP-903).
 pub(super) fn late_fetch_of_a_lost_disk(fixture: &mut Fixture) {
     fixture.write_to(1);
-    fixture.run_rounds();
+    fixture.settle();
     fixture.send_fetch_from(3);
     let late_fetches = fixture.intercept(|packet| Fixture::is_fetch_from(packet, 3));
     assert_eq!(late_fetches.len(), 1);
@@ -24,7 +24,7 @@ pub(super) fn late_fetch_of_a_lost_disk(fixture: &mut Fixture) {
     assert_eq!(fixture.isr(), [1, 2]);
     fixture.deliver(late_fetches);
     assert!(fixture.intercept(Fixture::is_isr_proposal).is_empty(), "another process said that");
-    fixture.run_for(LAG_MAX);
+    fixture.run_for(REPLICA_LAG_MAX);
     assert_eq!(fixture.isr(), [1, 2, 3]);
     assert_eq!(fixture.log_end(3), 1);
 }
@@ -34,11 +34,11 @@ pub(super) fn late_fetch_of_a_lost_disk(fixture: &mut Fixture) {
 pub(super) fn restart_during_isr_expansion(fixture: &mut Fixture) {
     fixture.write_to(1);
     // Node 3 drops out of the ISR, and then catches up.
-    fixture.run_for_without(LAG_MAX * 2, &[3]);
+    fixture.run_with_idle_nodes_for(REPLICA_LAG_MAX * 2, &[3]);
     fixture.apply_metadata(3);
     let mut held_proposals = Vec::new();
     while held_proposals.is_empty() {
-        fixture.sync(3);
+        fixture.sync_log(3);
         fixture.send_fetch_from(3);
         held_proposals = fixture.deliver_all_except(Fixture::is_isr_proposal);
     }
@@ -49,7 +49,7 @@ pub(super) fn restart_during_isr_expansion(fixture: &mut Fixture) {
     assert!(fixture.node_epoch(3) > old_node_epoch);
     fixture.deliver(held_proposals);
     assert_eq!(fixture.isr(), [1, 2], "that was said of another process");
-    fixture.run_for(LAG_MAX * 2);
+    fixture.run_for(REPLICA_LAG_MAX * 2);
     assert_eq!(fixture.isr(), [1, 2, 3]);
     assert_eq!(fixture.log_end(3), 1);
 }
@@ -58,17 +58,17 @@ pub(super) fn restart_during_isr_expansion(fixture: &mut Fixture) {
 /// acknowledged records.
 pub(super) fn last_in_sync_loses_disk(fixture: &mut Fixture) {
     let committed_value = fixture.write_to(1);
-    fixture.run_rounds();
+    fixture.settle();
     let ambiguous_value = fixture.write_to(1);
-    fixture.run_for_without(LAG_MAX * 2, &[2, 3]);
+    fixture.run_with_idle_nodes_for(REPLICA_LAG_MAX * 2, &[2, 3]);
     assert_eq!(fixture.isr(), [1]);
-    assert_eq!(fixture.outcome(ambiguous_value), WriteOutcome::Ambiguous);
+    assert_eq!(fixture.write_outcome(ambiguous_value), WriteOutcome::Ambiguous);
     fixture.crash(1);
     fixture.lose_disk(1);
     fixture.fence(1);
     assert!(matches!(fixture.leader(), Some(2 | 3)), "who was eligible leads");
     fixture.restart(1);
-    fixture.run_for(LAG_MAX);
+    fixture.run_for(REPLICA_LAG_MAX);
     assert_eq!(fixture.log_values(1), [committed_value]);
     assert_eq!(fixture.isr(), [1, 2, 3]);
 }
@@ -77,7 +77,7 @@ pub(super) fn last_in_sync_loses_disk(fixture: &mut Fixture) {
 /// that has all acknowledged records.
 pub(super) fn all_lose_power(fixture: &mut Fixture) {
     let committed_value = fixture.write_to(1);
-    fixture.run_rounds();
+    fixture.settle();
     // The loss of node 3 takes the ISR below its minimum size, so node 3 stays eligible to lead. Node 2 drops out before that.
     for node in [2, 3, 1] {
         fixture.crash(node);
@@ -89,7 +89,7 @@ pub(super) fn all_lose_power(fixture: &mut Fixture) {
     fixture.restart(3);
     assert_eq!(fixture.leader(), Some(3));
     fixture.restart(2);
-    fixture.run_for(LAG_MAX);
+    fixture.run_for(REPLICA_LAG_MAX);
     assert_eq!(fixture.log_values(1), [committed_value]);
 }
 
@@ -111,7 +111,7 @@ pub(super) fn no_complete_replica_is_left(fixture: &mut Fixture) {
     fixture.elect_uncleanly(2);
     assert_eq!(fixture.leader(), Some(2));
     assert!(fixture.partition_metadata().is_recovering);
-    fixture.run_for(LAG_MAX);
+    fixture.run_for(REPLICA_LAG_MAX);
     assert!(!fixture.partition_metadata().is_recovering);
     assert_eq!(fixture.isr(), [1, 2, 3]);
 }
@@ -120,7 +120,7 @@ pub(super) fn no_complete_replica_is_left(fixture: &mut Fixture) {
 /// longer eligible.
 pub(super) fn lowered_min_in_sync(fixture: &mut Fixture) {
     fixture.write_to(1);
-    fixture.run_rounds();
+    fixture.settle();
     fixture.fence(2);
     fixture.fence(3);
     // Nothing was committed after node 3 left, because the ISR was then too small. So node 3 has all committed records.
@@ -129,8 +129,8 @@ pub(super) fn lowered_min_in_sync(fixture: &mut Fixture) {
     assert!(fixture.partition_metadata().eligible.is_empty());
     fixture.apply_metadata(1);
     let value = fixture.write_to(1);
-    fixture.run_rounds_without(&[2, 3]);
-    assert_eq!(fixture.outcome(value), WriteOutcome::Acknowledged);
+    fixture.settle_with_idle_nodes(&[2, 3]);
+    assert_eq!(fixture.write_outcome(value), WriteOutcome::Acknowledged);
     fixture.crash(1);
     fixture.fence(1);
     fixture.unfence(2);
@@ -139,25 +139,25 @@ pub(super) fn lowered_min_in_sync(fixture: &mut Fixture) {
     fixture.restart(1);
     assert_eq!(fixture.leader(), Some(1));
     fixture.set_min_in_sync(2);
-    fixture.run_for(LAG_MAX);
+    fixture.run_for(REPLICA_LAG_MAX);
 }
 
 /// A node is removed from the replicas and added again while it receives no metadata. It is in sync only after it has
 /// fetched from the current leader.
 pub(super) fn replica_removed_and_added(fixture: &mut Fixture) {
     fixture.write_to(1);
-    fixture.run_rounds();
+    fixture.settle();
     fixture.cut_off_metadata(3);
     fixture.reassign_to(&[1, 2, 4]);
-    fixture.run_for(LAG_MAX);
+    fixture.run_for(REPLICA_LAG_MAX);
     assert_eq!(fixture.replicas(), [1, 2, 4]);
     fixture.write_to(1);
-    fixture.run_rounds();
+    fixture.settle();
     fixture.reassign_to(&[1, 2, 3]);
-    fixture.run_rounds_without(&[3]);
+    fixture.settle_with_idle_nodes(&[3]);
     assert!(!fixture.isr().contains(&3));
     fixture.restore_metadata(3);
-    fixture.run_for(LAG_MAX);
+    fixture.run_for(REPLICA_LAG_MAX);
     assert_eq!(fixture.replicas(), [1, 2, 3]);
     assert_eq!(fixture.isr(), [1, 2, 3]);
     assert_eq!(fixture.log_values(3), fixture.log_values(1));
@@ -167,18 +167,18 @@ pub(super) fn replica_removed_and_added(fixture: &mut Fixture) {
 /// done.
 pub(super) fn leader_crashes_during_reassignment(fixture: &mut Fixture) {
     let committed_value = fixture.write_to(1);
-    fixture.run_rounds();
+    fixture.settle();
     fixture.reassign_to(&[3, 4, 5]);
-    fixture.run_rounds_without(&[4, 5]);
+    fixture.settle_with_idle_nodes(&[4, 5]);
     assert!(fixture.has_replica(2));
     fixture.crash(1);
     fixture.fence(1);
-    fixture.run_for(LAG_MAX * 2);
+    fixture.run_for(REPLICA_LAG_MAX * 2);
     assert_eq!(fixture.replicas(), [3, 4, 5]);
     assert_eq!(fixture.isr(), [3, 4, 5]);
     assert!(!fixture.has_replica(2), "its log is deleted");
     fixture.restart(1);
-    fixture.run_rounds();
+    fixture.settle();
     assert!(!fixture.has_replica(1));
     assert_eq!(fixture.log_values(5), [committed_value]);
 }
@@ -186,16 +186,16 @@ pub(super) fn leader_crashes_during_reassignment(fixture: &mut Fixture) {
 /// The target of a reassignment crashes, and the reassignment is cancelled. The replicas are the same as before.
 pub(super) fn reassignment_target_crashes(fixture: &mut Fixture) {
     fixture.write_to(1);
-    fixture.run_rounds();
+    fixture.settle();
     fixture.reassign_to(&[1, 2, 4]);
-    fixture.run_rounds_without(&[4]);
+    fixture.settle_with_idle_nodes(&[4]);
     fixture.crash(4);
     fixture.fence(4);
     let value = fixture.write_to(1);
-    fixture.run_rounds();
-    assert_eq!(fixture.outcome(value), WriteOutcome::Acknowledged);
+    fixture.settle();
+    assert_eq!(fixture.write_outcome(value), WriteOutcome::Acknowledged);
     fixture.cancel_reassignment();
-    fixture.run_rounds();
+    fixture.settle();
     assert_eq!(fixture.replicas(), [1, 2, 3]);
     assert_eq!(fixture.isr(), [1, 2, 3]);
 }
@@ -204,25 +204,25 @@ pub(super) fn reassignment_target_crashes(fixture: &mut Fixture) {
 /// is not committed.
 pub(super) fn reassignment_removes_leader(fixture: &mut Fixture) {
     let committed_value = fixture.write_to(1);
-    fixture.run_rounds();
+    fixture.settle();
     let old_leader_epoch = fixture.partition_metadata().leader_epoch;
     // Node 1 learns that the reassignment has begun, but not that it completes.
     fixture.reassign_to(&[2, 3, 4]);
     fixture.apply_metadata(1);
-    fixture.run_rounds_without(&[1]);
-    fixture.sync(1);
+    fixture.settle_with_idle_nodes(&[1]);
+    fixture.sync_log(1);
     fixture.deliver_all();
     fixture.cut_off_metadata(1);
-    fixture.run_for(LAG_MAX);
+    fixture.run_for(REPLICA_LAG_MAX);
     assert_eq!(fixture.replicas(), [2, 3, 4]);
     assert!(fixture.partition_metadata().leader_epoch > old_leader_epoch);
     assert_ne!(fixture.leader(), Some(1));
     let uncommitted_value = fixture.write_to(1);
-    fixture.run_for(LAG_MAX);
-    assert_eq!(fixture.outcome(uncommitted_value), WriteOutcome::Pending);
+    fixture.run_for(REPLICA_LAG_MAX);
+    assert_eq!(fixture.write_outcome(uncommitted_value), WriteOutcome::Pending);
     fixture.restore_metadata(1);
-    fixture.run_rounds();
-    assert_eq!(fixture.outcome(uncommitted_value), WriteOutcome::Ambiguous);
+    fixture.settle();
+    assert_eq!(fixture.write_outcome(uncommitted_value), WriteOutcome::Ambiguous);
     assert!(!fixture.has_replica(1));
     assert_eq!(fixture.log_values(4), [committed_value]);
 }
@@ -232,18 +232,18 @@ pub(super) fn rolling_restart(fixture: &mut Fixture) {
     let mut values = Vec::new();
     for node in [1, 2, 3] {
         fixture.begin_shutdown(node);
-        fixture.run_rounds();
+        fixture.settle();
         let leader = fixture.leader().expect("a leader");
         assert_ne!(leader, node);
         assert_eq!(fixture.isr().len(), 2);
         let value = fixture.write_to(leader);
-        fixture.run_rounds();
-        assert_eq!(fixture.outcome(value), WriteOutcome::Acknowledged);
+        fixture.settle();
+        assert_eq!(fixture.write_outcome(value), WriteOutcome::Acknowledged);
         values.push(value);
         fixture.crash(node);
         fixture.fence(node);
         fixture.restart(node);
-        fixture.run_for(LAG_MAX);
+        fixture.run_for(REPLICA_LAG_MAX);
         assert_eq!(fixture.isr(), [1, 2, 3]);
     }
     assert_eq!(fixture.log_values(2), values);
@@ -253,7 +253,7 @@ pub(super) fn rolling_restart(fixture: &mut Fixture) {
 /// advances the high watermark.
 pub(super) fn leader_skips_metadata(fixture: &mut Fixture) {
     let value = fixture.write_to(1);
-    fixture.sync(1);
+    fixture.sync_log(1);
     fixture.send_fetch_from(2);
     let late_fetches = fixture.intercept(|packet| Fixture::is_fetch_from(packet, 2));
     fixture.elect(2);
@@ -263,9 +263,9 @@ pub(super) fn leader_skips_metadata(fixture: &mut Fixture) {
     }
     fixture.deliver(late_fetches);
     assert_eq!(fixture.high_watermark(1), 0);
-    assert_eq!(fixture.outcome(value), WriteOutcome::Pending);
-    fixture.run_rounds();
+    assert_eq!(fixture.write_outcome(value), WriteOutcome::Pending);
+    fixture.settle();
     assert_eq!(fixture.high_watermark(1), 1);
     // The write has stayed pending, because node 1 never saw that it had lost the leadership.
-    assert_eq!(fixture.outcome(value), WriteOutcome::Acknowledged, "its producers wait on");
+    assert_eq!(fixture.write_outcome(value), WriteOutcome::Acknowledged, "its producers wait on");
 }

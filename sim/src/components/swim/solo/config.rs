@@ -6,7 +6,7 @@ use core::time::Duration;
 use rivven_cluster::rng::Stream;
 use rivven_cluster::swim::{Caution, Config, IdConflictPolicy, METADATA_MAX, Timing};
 
-use crate::components::swim::world::{address_of, id_of};
+use crate::components::swim::world::{address_of, id_of_slot};
 use crate::kit::runtime::choice::pick;
 
 // The documented limits of a configuration.
@@ -35,7 +35,7 @@ pub(super) fn random_config(rng: &mut Stream) -> Config {
             id_conflict: *pick(rng, &policies),
             datagram_max: *pick(rng, &[511, 512, 1160, 65_000, 65_001]),
             members_max: *pick(rng, &[0, 4, 100, usize::MAX, usize::MAX]),
-            ..Config::new(id_of(0), "swim".parse().expect("a name"), address_of(0), boot_number)
+            ..Config::new(id_of_slot(0), "swim".parse().expect("a name"), address_of(0), boot_number)
         };
         let timing = config.timing;
         let has_valid_sizes =

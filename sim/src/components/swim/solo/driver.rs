@@ -17,11 +17,11 @@ use rivven_cluster::time::Instant;
 
 use super::config;
 use super::peers::{Peers, WALL_START_SECONDS, initial_record};
-use crate::components::swim::world::{VERBOSE, id_of};
+use crate::components::swim::world::{VERBOSE, id_of_slot};
 use crate::kit::runtime::choice::pick;
 
 /// Position of the sequence number in a datagram.
-const SEQUENCE_NUMBER_BYTES: core::ops::Range<usize> = 38..42;
+const SEQUENCE_NUMBER_RANGE: core::ops::Range<usize> = 38..42;
 
 /// Limit for [`Driver::poll_outputs`] with which it takes all outputs.
 const ALL_OUTPUTS: usize = usize::MAX;
@@ -68,12 +68,12 @@ impl Driver {
                 slot_count: *pick(&mut rng, &[2, 4, 8, 40]),
                 rng,
                 // These two are placeholders until the member sends its first ping.
-                last_ping_target: id_of(1),
+                last_ping_target: id_of_slot(1),
                 last_ping_sequence: [0; 4],
             },
             now: Instant::ORIGIN,
             open_requests: Vec::new(),
-            live_members: BTreeSet::from([id_of(0)]),
+            live_members: BTreeSet::from([id_of_slot(0)]),
         }
     }
 
@@ -96,7 +96,7 @@ impl Driver {
     }
 
     /// Delivers a datagram to the member.
-    pub(super) fn receive(&mut self, from: NodeId, bytes: Vec<u8>) {
+    pub(super) fn deliver_datagram(&mut self, from: NodeId, bytes: Vec<u8>) {
         self.handle(Input::Datagram { from, via: initial_record(from).address, bytes });
     }
 
@@ -140,7 +140,7 @@ impl Driver {
             && let Some(id) = to.id
         {
             self.peers.last_ping_target = id;
-            self.peers.last_ping_sequence.copy_from_slice(&bytes[SEQUENCE_NUMBER_BYTES]);
+            self.peers.last_ping_sequence.copy_from_slice(&bytes[SEQUENCE_NUMBER_RANGE]);
         }
         self.datagram_parser
             .handle(Instant::ORIGIN, Input::Datagram { from: self.config.id, via: to.address, bytes });

@@ -23,7 +23,7 @@ use rivven_cluster::swim::{
 
 use self::driver::Driver;
 use self::peers::{DIGEST_BUCKETS, KINDS, WALL_START_SECONDS, WEIGHTED_STATES, initial_record};
-use super::world::id_of;
+use super::world::id_of_slot;
 use crate::kit::runtime::choice::{below, pick};
 
 /// Maximum number of steps of a seed.
@@ -126,7 +126,7 @@ pub(super) fn run_seed(seed: u64) -> u64 {
 impl Driver {
     /// Performs one random action. The width of each range is the weight of its action.
     fn step(&mut self) {
-        let member_to_meet = self.peers.random_member();
+        let member_to_meet = self.peers.random_peer_or_self();
         match self.peers.rng.below(64) {
             0..=19 => self.fire_timer(NO_DELAY),
             // The timer is ten periods late, as after a pause.
@@ -157,10 +157,10 @@ impl Driver {
     fn deliver_random_datagram(&mut self) {
         let peers = &mut self.peers;
         // Rarely, the sender may have the ID of the member itself.
-        let from = if peers.rng.chance(1, 16) { peers.random_member() } else { peers.random_peer() };
+        let from = if peers.rng.chance(1, 16) { peers.random_peer_or_self() } else { peers.random_peer() };
         let mut claims = Vec::new();
         for _ in 0..peers.rng.below(4) {
-            let id = peers.random_member();
+            let id = peers.random_peer_or_self();
             claims.push((*pick(&mut peers.rng, &WEIGHTED_STATES), peers.random_record(&self.swim, id)));
         }
         let source = peers.random_record(&self.swim, from);
@@ -181,7 +181,7 @@ impl Driver {
         let should_accept = is_valid && from != self.config.id && !self.has_stopped();
         let stats_before = self.swim.stats().clone();
         let hash_before = self.swim.membership_hash();
-        self.receive(from, bytes);
+        self.deliver_datagram(from, bytes);
         let is_accepted = self.swim.stats().received != stats_before.received;
         let is_rate_limited = self.swim.stats().flooding > stats_before.flooding;
         assert_eq!(
@@ -196,7 +196,7 @@ impl Driver {
     }
 
     fn deliver_random_request(&mut self) {
-        let from = self.peers.random_member();
+        let from = self.peers.random_peer_or_self();
         let question = self.peers.random_question(&self.swim);
         // A second process with the member's ID may only ping it.
         let is_forged = from == self.config.id && question != Question::Ping;
@@ -231,7 +231,7 @@ impl Driver {
         let previous_record = *self.swim.record();
         let is_participating = !self.has_stopped() && self.swim.lifecycle() != Lifecycle::Leaving;
         let is_valid_change = if self.peers.rng.chance(1, 2) {
-            let address = initial_record(self.peers.random_member()).address;
+            let address = initial_record(self.peers.random_peer_or_self()).address;
             self.swim.relocate(self.now, address);
             address != previous_record.address
         } else {
@@ -274,7 +274,7 @@ impl Driver {
         let bytes = self.peers.encode_datagram(source, Kind::Gossip, &[]);
         let rate_limited_before = self.swim.stats().flooding;
         for _ in 0..DATAGRAMS_PER_PERIOD_MAX + 1 {
-            self.receive(source.id, bytes.clone());
+            self.deliver_datagram(source.id, bytes.clone());
         }
         assert!(self.swim.stats().flooding > rate_limited_before, "a peer exceeds the rate limit");
     }
@@ -284,7 +284,7 @@ impl Driver {
         for _ in 0..400 {
             let source = initial_record(self.peers.random_peer());
             let bytes = self.peers.encode_datagram(&source, Kind::PingReq, &[]);
-            self.receive(source.id, bytes);
+            self.deliver_datagram(source.id, bytes);
         }
     }
 
@@ -294,7 +294,7 @@ impl Driver {
         let first_unknown_slot = 1000;
         let new_peer_count = OPEN_REQUESTS_MAX + 6;
         for slot in first_unknown_slot..first_unknown_slot + new_peer_count {
-            self.meet(id_of(slot));
+            self.meet(id_of_slot(slot));
         }
         assert!(
             self.open_requests.len() <= open_requests_before + OPEN_REQUESTS_MAX,
@@ -306,12 +306,12 @@ impl Driver {
 
     /// Claims `state` for all peers in the first `slot_count` slots, with more claims per datagram than a member reads.
     fn flood_claims(&mut self, state: State, slot_count: usize) {
-        let claims: Vec<_> = (1..slot_count).map(|slot| (state, initial_record(id_of(slot)))).collect();
+        let claims: Vec<_> = (1..slot_count).map(|slot| (state, initial_record(id_of_slot(slot)))).collect();
         let source = initial_record(self.peers.random_peer());
         for chunk in claims.chunks(CLAIMS_PER_DATAGRAM_MAX + 2) {
             let bytes = self.peers.encode_datagram(&source, Kind::Gossip, chunk);
             let live_count_before = self.swim.size();
-            self.receive(source.id, bytes);
+            self.deliver_datagram(source.id, bytes);
             assert!(
                 self.swim.size() <= live_count_before + CLAIMS_PER_DATAGRAM_MAX,
                 "too many claims of one datagram are applied"
@@ -330,8 +330,8 @@ impl Driver {
         let from = self.peers.random_peer();
         let slot_count = LISTED_MEMBERS_MAX + 1000;
         // A card is a record with its metadata.
-        let cards =
-            (1..slot_count).map(|slot| Card { record: initial_record(id_of(slot)), metadata: Vec::new() });
+        let cards = (1..slot_count)
+            .map(|slot| Card { record: initial_record(id_of_slot(slot)), metadata: Vec::new() });
         let exchange = Question::Exchange { wanted: Vec::new(), cards: cards.collect(), accused: Vec::new() };
         for question in [exchange, Question::Digest(vec![0; DIGEST_BUCKETS])] {
             if let Some(Answer::Differences { known: listed_members, .. }) =

@@ -10,7 +10,7 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::swim::{Answer, Card, Epoch, Kind, Known, METADATA_MAX, Question, Record, State, Swim};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::components::swim::world::{PORT, address_of, id_of, slot_of};
+use crate::components::swim::world::{PORT, address_of, id_of_slot, slot_of};
 use crate::kit::runtime::choice::{below, pick};
 
 /// Wall clock at the start, in seconds.
@@ -67,13 +67,13 @@ pub(super) fn initial_record(id: NodeId) -> Record {
 
 impl Peers {
     /// Draws a peer or the member under test.
-    pub(super) fn random_member(&mut self) -> NodeId {
-        id_of(below(&mut self.rng, self.slot_count))
+    pub(super) fn random_peer_or_self(&mut self) -> NodeId {
+        id_of_slot(below(&mut self.rng, self.slot_count))
     }
 
     /// Draws any member but the one under test.
     pub(super) fn random_peer(&mut self) -> NodeId {
-        id_of(1 + below(&mut self.rng, self.slot_count - 1))
+        id_of_slot(1 + below(&mut self.rng, self.slot_count - 1))
     }
 
     /// Draws a record for `id` whose epoch is usually close to the one in the table of `swim`.
@@ -103,7 +103,7 @@ impl Peers {
     }
 
     fn random_records(&mut self, swim: &Swim) -> Vec<Record> {
-        let ids: Vec<NodeId> = (0..self.rng.below(4)).map(|_| self.random_member()).collect();
+        let ids: Vec<NodeId> = (0..self.rng.below(4)).map(|_| self.random_peer_or_self()).collect();
         ids.into_iter().map(|id| self.random_record(swim, id)).collect()
     }
 
@@ -113,12 +113,12 @@ impl Peers {
     }
 
     /// Draws the IDs and epochs of some members.
-    fn random_accusations(&mut self, swim: &Swim) -> Vec<(NodeId, Epoch)> {
+    fn random_member_epochs(&mut self, swim: &Swim) -> Vec<(NodeId, Epoch)> {
         self.random_records(swim).iter().map(|record| (record.id, record.epoch)).collect()
     }
 
     pub(super) fn random_question(&mut self, swim: &Swim) -> Question {
-        let id = self.random_member();
+        let id = self.random_peer_or_self();
         match self.rng.below(5) {
             0 => Question::Join(Card { record: self.random_record(swim, id), metadata: Vec::new() }),
             1 => Question::Ping,
@@ -132,7 +132,7 @@ impl Peers {
             _ => Question::Exchange {
                 wanted: vec![id],
                 cards: self.random_cards(swim),
-                accused: self.random_accusations(swim),
+                accused: self.random_member_epochs(swim),
             },
         }
     }
@@ -161,7 +161,7 @@ impl Peers {
                 let state = *pick(&mut self.rng, &WEIGHTED_STATES);
                 // `word` is the hash of the member's record, or 0 if the responder has no record.
                 let no_record_hash = 0;
-                let listed_members = self.random_accusations(swim).into_iter().map(|(id, epoch)| Known {
+                let listed_members = self.random_member_epochs(swim).into_iter().map(|(id, epoch)| Known {
                     id,
                     epoch,
                     state,
@@ -171,7 +171,7 @@ impl Peers {
                 Answer::Differences { buckets: all_buckets, known: listed_members.collect() }
             }
             Question::Exchange { .. } => {
-                Answer::Exchanged { cards: self.random_cards(swim), accused: self.random_accusations(swim) }
+                Answer::Exchanged { cards: self.random_cards(swim), accused: self.random_member_epochs(swim) }
             }
         }
     }

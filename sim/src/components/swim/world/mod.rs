@@ -80,7 +80,7 @@ enum MemberEvent {
 struct Host {
     /// The running process; `None` after a crash.
     swim: Option<Box<Swim>>,
-    /// ID of the member: [`id_of`] its slot, unless the host is a clone of another host.
+    /// ID of the member: [`id_of_slot`] its slot, unless the host is a clone of another host.
     id: NodeId,
     /// Address at which the member is reached.
     address: SocketAddr,
@@ -116,7 +116,7 @@ struct RequestOrigin {
 
 /// A one-way network path between two slots.
 #[derive(Eq, Ord, PartialEq, PartialOrd)]
-struct Path {
+struct NetworkPath {
     from: usize,
     to: usize,
 }
@@ -160,7 +160,7 @@ pub struct World {
     /// Side of each member in a partition. Only members on the same side reach each other.
     sides: Vec<u8>,
     /// Paths that lose everything.
-    cut_paths: BTreeSet<Path>,
+    cut_paths: BTreeSet<NetworkPath>,
     /// Datagrams per million that a member loses on receipt, in addition to the loss of the network, by its slot.
     pub ingress_loss_ppm: BTreeMap<usize, u64>,
     /// Datagrams per million in which the sender corrupts one bit.
@@ -182,7 +182,7 @@ pub struct World {
     /// Number of datagrams sent.
     pub datagram_count: u64,
     /// Hash of the datagrams and the reported events so far.
-    trace: u64,
+    trace_hash: u64,
 }
 
 /// Checks for a report that a member is dead.
@@ -193,7 +193,7 @@ pub fn is_death(event: &Event) -> bool {
 
 /// Returns the ID of the member in a slot.
 #[must_use]
-pub fn id_of(slot: usize) -> NodeId {
+pub fn id_of_slot(slot: usize) -> NodeId {
     NodeId::new(to_u64(slot) + 1).expect("one more than an index")
 }
 
@@ -251,11 +251,11 @@ impl World {
             last_claims: SortedMap::new(),
             handled_event_count: 0,
             datagram_count: 0,
-            trace: 0,
+            trace_hash: 0,
             setting,
         };
         for _ in 0..world.setting.member_count {
-            let slot = world.add_slot();
+            let slot = world.add_host();
             world.start(slot);
         }
         if world.setting.starts_converged {
@@ -264,11 +264,11 @@ impl World {
         world
     }
 
-    fn add_slot(&mut self) -> usize {
+    fn add_host(&mut self) -> usize {
         let slot = self.hosts.len();
         self.hosts.push(Host {
             swim: None,
-            id: id_of(slot),
+            id: id_of_slot(slot),
             address: address_of(slot),
             boot_number: 0,
             clock_lag_seconds: 0,
@@ -291,7 +291,7 @@ impl World {
         let member_records: Vec<_> = self.running().map(|(_, swim)| *swim.record()).collect();
         for slot in 0..self.hosts.len() {
             if let Some(swim) = &mut self.hosts[slot].swim {
-                for record in member_records.iter().filter(|record| record.id != id_of(slot)) {
+                for record in member_records.iter().filter(|record| record.id != id_of_slot(slot)) {
                     swim.introduce(record);
                 }
             }
@@ -368,7 +368,10 @@ impl World {
     }
 
     /// Returns those of `reported_events` that declare a member in one of these slots dead.
-    pub fn deaths(&self, slots: impl RangeBounds<usize>) -> impl Iterator<Item = &ReportedEvent> {
+    pub fn death_reports_about(
+        &self,
+        slots: impl RangeBounds<usize>,
+    ) -> impl Iterator<Item = &ReportedEvent> {
         self.reported_events
             .iter()
             .filter(move |report| matches!(report.event, Event::Dead(id) if slots.contains(&slot_of(id))))
@@ -377,12 +380,12 @@ impl World {
     /// Returns a hash of the datagrams and the reported events so far.
     #[must_use]
     pub fn trace(&self) -> u64 {
-        self.trace
+        self.trace_hash
     }
 
     /// Starts a new member that knows only the seed members, and returns its slot.
     pub fn join(&mut self) -> usize {
-        let slot = self.add_slot();
+        let slot = self.add_host();
         self.start(slot);
         slot
     }
@@ -442,7 +445,7 @@ impl World {
 
     /// Cuts the path from one member to another, in this direction only.
     pub fn cut_path(&mut self, from: usize, to: usize) {
-        self.cut_paths.insert(Path { from, to });
+        self.cut_paths.insert(NetworkPath { from, to });
     }
 
     /// Sets the number of datagrams per million that are lost.
@@ -667,7 +670,7 @@ impl World {
                 const REPORTED_EVENT_TAG: u64 = 0xee;
                 self.mix_into_trace((to_u64(slot) << 8) ^ REPORTED_EVENT_TAG);
                 if VERBOSE.get() {
-                    println!("{:>14} node {}: {event:?}", self.now.as_nanos(), id_of(slot));
+                    println!("{:>14} node {}: {event:?}", self.now.as_nanos(), id_of_slot(slot));
                 }
                 if (self.event_filter)(&event) {
                     self.reported_events.push(ReportedEvent { at: self.now, member: slot, event });
@@ -687,7 +690,7 @@ impl World {
         let original_slot = original_slot_at(to.address)?;
         let recipient = *self.address_owners.get(original_slot)?;
         let is_reachable = self.sides[from] == self.sides[recipient]
-            && !self.cut_paths.contains(&Path { from, to: recipient });
+            && !self.cut_paths.contains(&NetworkPath { from, to: recipient });
         is_reachable.then_some(recipient)
     }
 
@@ -743,7 +746,7 @@ impl World {
 
     /// Adds a value to the trace with Fibonacci hashing.
     fn mix_into_trace(&mut self, value: u64) {
-        self.trace = (self.trace ^ value).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
+        self.trace_hash = (self.trace_hash ^ value).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
     }
 }
 

@@ -43,7 +43,7 @@ impl World {
     /// Clones the host of a stopped member, starts the clone at a new address, and returns the clone's slot. When the
     /// original member restarts, both have the same ID and the same boot number.
     pub fn start_clone(&mut self, slot: usize) -> usize {
-        let clone_slot = self.add_slot();
+        let clone_slot = self.add_host();
         self.hosts[clone_slot].id = self.hosts[slot].id;
         self.hosts[clone_slot].boot_number = self.hosts[slot].boot_number;
         self.clone_slots.push(clone_slot);

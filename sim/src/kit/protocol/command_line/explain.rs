@@ -45,7 +45,7 @@ pub(super) fn write_timeline<P: Protocol>(
     let drawn_count = event_count.min(events_max);
     let mut caption = build_caption(matches, scenario, &report, program);
     if drawn_count < event_count {
-        caption.about.push(format!("of {event_count} events the last {drawn_count} are drawn"));
+        caption.summary_lines.push(format!("of {event_count} events the last {drawn_count} are drawn"));
     }
     write_file(&output_path, &html(&picture, &caption))?;
     println!("{drawn_count} of {event_count} events are drawn in {}", output_path.display());
@@ -72,7 +72,7 @@ fn build_caption(matches: &ArgMatches, scenario: &Scenario, report: &Report, pro
         .violation
         .as_ref()
         .map(|violation| Verdict { rule: violation.rule.clone(), text: violation.what.clone() });
-    Caption { title: format!("seed {seed}"), command: replay_command, about: summary_lines, verdict }
+    Caption { title: format!("seed {seed}"), command: replay_command, summary_lines, verdict }
 }
 
 /// Searches for the time from which a violation was inevitable, and prints the result.

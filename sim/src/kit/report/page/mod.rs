@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::node_view::Role;
 use super::picture::{Arrow, ArrowEnd, Event, FaultBand, Lane, Picture, TimedNodeView};
 use super::words;
-use super::words::Kind;
+use super::words::EventKind;
 
 const PAGE_TEMPLATE: &str = include_str!("page.html");
 /// A script or style sheet that is inlined into [`PAGE_TEMPLATE`].
@@ -48,7 +48,7 @@ pub struct Caption {
     /// Command that replays the run.
     pub command: String,
     /// Lines that summarize the run.
-    pub about: Vec<String>,
+    pub summary_lines: Vec<String>,
     /// The violation, if there is one. It occurred at the last event.
     pub verdict: Option<Verdict>,
 }
@@ -219,11 +219,11 @@ fn page_data<'a>(picture: &'a Picture, caption: &'a Caption) -> Data<'a> {
         format: FORMAT_VERSION,
         title: &caption.title,
         command: &caption.command,
-        about: &caption.about,
+        about: &caption.summary_lines,
         verdict: verdict.map(|verdict| VerdictData { verdict, event: last_event_index }),
         end: last_event_micros,
         lanes: lanes.iter().map(LaneData::new).collect(),
-        kinds: &Kind::NAMES,
+        kinds: &EventKind::NAMES,
         events,
         messages: message_columns(picture, &lane_indexes, last_event_micros),
         faults: picture.fault_bands.iter().map(|band| FaultData::new(band, &lane_indexes)).collect(),
@@ -282,10 +282,10 @@ fn message_columns(
             ArrowEnd::Duplicated(event_number) => {
                 (arrival_index_of(event_number), MessageColumns::DUPLICATED)
             }
-            ArrowEnd::Open if sent_at_micros + IN_FLIGHT_WINDOW_MICROS > last_event_micros => {
+            ArrowEnd::NotArrived if sent_at_micros + IN_FLIGHT_WINDOW_MICROS > last_event_micros => {
                 (MessageColumns::NO_ARRIVAL, MessageColumns::IN_FLIGHT)
             }
-            ArrowEnd::Open => (MessageColumns::NO_ARRIVAL, MessageColumns::LOST),
+            ArrowEnd::NotArrived => (MessageColumns::NO_ARRIVAL, MessageColumns::LOST),
         };
         columns.from.push(send_index);
         columns.to.push(arrival_index);
@@ -336,7 +336,14 @@ impl LaneData {
 
 impl FaultData<'_> {
     fn new<'a>(band: &'a FaultBand, lane_indexes: &SortedMap<Lane, usize>) -> FaultData<'a> {
-        let FaultBand { kind, begins_micros, ends_micros, lanes: affected_lanes, text, .. } = band;
+        let FaultBand {
+            fault_kind: kind,
+            start_micros: begins_micros,
+            end_micros: ends_micros,
+            lanes: affected_lanes,
+            text,
+            ..
+        } = band;
         let lanes = affected_lanes.iter().filter_map(|lane| lane_indexes.get(lane).copied()).collect();
         FaultData { kind, begins: *begins_micros, ends: *ends_micros, lanes, text }
     }
@@ -413,7 +420,7 @@ mod tests {
     #[test]
     fn textual_state_has_no_numeric_fields() {
         let mut picture = Picture::new(10);
-        picture.add_event(1000, Lane::Node(1), Kind::Start, "it starts".to_owned());
+        picture.add_event(1000, Lane::Node(1), EventKind::Start, "it starts".to_owned());
         picture.add_state(1000, 1, "has 3 votes".to_owned());
         picture.add_process_end(2000, 1);
         let data = data_of(&html(&picture, &Caption::default()));

@@ -7,19 +7,19 @@ use rivven_cluster::node::Vitals;
 use rivven_cluster::quic::ClusterHealth;
 
 use super::finding::{Finding, Severity};
-use super::phrases::{BYTES_PER_MIB, nodes, renewal_advice};
+use super::phrases::{BYTES_PER_MIB, format_nodes, renewal_advice};
 use crate::clock::rounded_duration;
 use crate::health::survey::disk_used_percent;
 
 /// Smallest clock skew that is reported. Nodes report whole seconds.
-const SKEW_NOTICE_SECONDS: u64 = 5;
+const REPORTED_SKEW_SECONDS_MIN: u64 = 5;
 /// A certificate is reported if it expires within this time: 14 days.
 const EXPIRY_NOTICE_SECONDS: u64 = 14 * 86_400;
 /// Lowest disk usage that is reported.
-const DISK_NOTICE_PERCENT: u128 = 90;
+const REPORTED_DISK_PERCENT_MIN: u128 = 90;
 
 /// Adds the problems in the vitals to `findings`. `now_seconds` is the Unix time of the host on which this command runs.
-pub fn examine(health: &ClusterHealth, now_seconds: u64, findings: &mut Vec<Finding>) {
+pub fn add_findings(health: &ClusterHealth, now_seconds: u64, findings: &mut Vec<Finding>) {
     let mut vitals_by_node = BTreeMap::new();
     for member in &health.members {
         if let Some(vitals) = member.vitals() {
@@ -28,8 +28,8 @@ pub fn examine(health: &ClusterHealth, now_seconds: u64, findings: &mut Vec<Find
     }
     // Only a skew of several minutes makes the cluster unhealthy.
     let skew_severity = if health.has_clock_skew() { Severity::Problem } else { Severity::Note };
-    examine_clocks(&vitals_by_node, now_seconds, skew_severity, findings);
-    examine_certificates(&vitals_by_node, now_seconds, findings);
+    add_clock_findings(&vitals_by_node, now_seconds, skew_severity, findings);
+    add_certificate_findings(&vitals_by_node, now_seconds, findings);
     let duplicate_ids: BTreeSet<NodeId> =
         vitals_by_node.values().filter_map(|vitals| vitals.duplicate_id).collect();
     for node in duplicate_ids {
@@ -49,7 +49,7 @@ pub fn examine(health: &ClusterHealth, now_seconds: u64, findings: &mut Vec<Find
         }
         // A full disk is reported as `disk_full` instead.
         if let Some(percent) = disk_used_percent(vitals)
-            && percent >= DISK_NOTICE_PERCENT
+            && percent >= REPORTED_DISK_PERCENT_MIN
             && !vitals.is_disk_full
         {
             let free_mib = vitals.disk_free_bytes.unwrap_or(0) / BYTES_PER_MIB;
@@ -61,7 +61,7 @@ pub fn examine(health: &ClusterHealth, now_seconds: u64, findings: &mut Vec<Find
 }
 
 /// Reports the members whose wall clock differs from the median, and this host if its clock does.
-fn examine_clocks(
+fn add_clock_findings(
     vitals_by_node: &BTreeMap<NodeId, &Vitals>,
     now_seconds: u64,
     severity: Severity,
@@ -80,7 +80,7 @@ fn examine_clocks(
     };
     for (node, vitals) in vitals_by_node {
         if let Some(clock) = vitals.wall_clock
-            && clock.abs_diff(median_clock) >= SKEW_NOTICE_SECONDS
+            && clock.abs_diff(median_clock) >= REPORTED_SKEW_SECONDS_MIN
         {
             let message = format!(
                 "the clock of node {node} is {} the others, so it misjudges certificates and retention",
@@ -90,7 +90,7 @@ fn examine_clocks(
             findings.push(Finding::new(severity, "clock_skew", message, next_step).for_node(*node));
         }
     }
-    if now_seconds.abs_diff(median_clock) >= SKEW_NOTICE_SECONDS {
+    if now_seconds.abs_diff(median_clock) >= REPORTED_SKEW_SECONDS_MIN {
         let message = format!("the clock of this host is {} that of the cluster", describe_skew(now_seconds));
         let next_step = "correct the clock that is wrong, for example with NTP";
         findings.push(Finding::note("clock_skew", message, next_step));
@@ -98,7 +98,7 @@ fn examine_clocks(
 }
 
 /// Reports certificate files that cannot be loaded, and certificates of nodes and connected clients that expire soon.
-fn examine_certificates(
+fn add_certificate_findings(
     vitals_by_node: &BTreeMap<NodeId, &Vitals>,
     now_seconds: u64,
     findings: &mut Vec<Finding>,
@@ -132,7 +132,7 @@ fn examine_certificates(
         let other_nodes: Vec<NodeId> =
             expiry_by_node.keys().copied().filter(|node| *node != earliest_node).collect();
         if !other_nodes.is_empty() {
-            message += &format!("; the same is due for {}", nodes(other_nodes));
+            message += &format!("; the same is due for {}", format_nodes(other_nodes));
         }
         let next_step = renewal_advice(earliest_node);
         findings.push(Finding::note("certificate_expires", message, next_step).for_node(earliest_node));

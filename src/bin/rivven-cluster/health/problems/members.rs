@@ -7,7 +7,7 @@ use rivven_cluster::node::{Health, LinkState, NotReady, Problem};
 use rivven_cluster::quic::{ClusterHealth, MemberHealth};
 
 use super::finding::Finding;
-use super::phrases::{BYTES_PER_MIB, nodes, renewal_advice, stuck_replacement_advice};
+use super::phrases::{BYTES_PER_MIB, format_nodes, renewal_advice, stuck_replacement_advice};
 use crate::health::survey::Survey;
 use crate::plural::counted;
 
@@ -90,7 +90,7 @@ fn explain_no_answer(cluster_health: &ClusterHealth, member: &MemberHealth, surv
     }
     let connected_nodes = members_connected_to(cluster_health, node);
     let next_step = if !connected_nodes.is_empty() {
-        message += &format!(", although it has just been connected to {}", nodes(connected_nodes));
+        message += &format!(", although it has just been connected to {}", format_nodes(connected_nodes));
         "repeat `health`; if this stays, check the network and the firewall from here to that address"
     } else if cluster_health.leader.is_some() {
         "read its log, and start it with `run`; if it runs, check its network; if its disk is lost, `token create`, and `join` there"

@@ -22,7 +22,7 @@ pub fn find(survey: &Survey) -> Vec<Finding> {
                 members::examine(health, member, survey, &mut findings);
             }
             network::examine(health, &mut findings);
-            host::examine(health, survey.now_seconds, &mut findings);
+            host::add_findings(health, survey.now_seconds, &mut findings);
             quorum::examine_membership(health, &mut findings);
             partitions::examine(health, &mut findings);
             if !health.is_healthy() && findings.iter().all(|finding| finding.severity == Severity::Note) {

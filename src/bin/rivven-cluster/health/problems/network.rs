@@ -8,7 +8,7 @@ use rivven_cluster::node::Problem;
 use rivven_cluster::quic::ClusterHealth;
 
 use super::finding::Finding;
-use super::phrases::nodes;
+use super::phrases::format_nodes;
 
 /// Time after the start of a node that its peers need to reconnect, and to stop reporting it as unreachable.
 const RECONNECT_GRACE_PERIOD: Duration = Duration::from_secs(10);
@@ -87,11 +87,11 @@ fn take_links_of_worst_node(broken_links: &mut BrokenLinks) -> Option<(NodeId, S
     let mut directions = Vec::new();
     // The detail of the first link stands for all links of its direction.
     if let Some(detail) = inbound.values().next() {
-        let sources = nodes(inbound.keys().map(|link| link.from));
+        let sources = format_nodes(inbound.keys().map(|link| link.from));
         directions.push(format!("from {sources} to node {worst_node} ({detail})"));
     }
     if let Some(detail) = outbound.values().next() {
-        let targets = nodes(outbound.keys().map(|link| link.to));
+        let targets = format_nodes(outbound.keys().map(|link| link.to));
         directions.push(format!("from node {worst_node} to {targets} ({detail})"));
     }
     Some((worst_node, directions.join(", nor ")))

@@ -7,8 +7,8 @@ use rivven_cluster::partition::metadata::{Metadata, Partition, TopicSpec};
 use rivven_cluster::quic::{ClusterHealth, CrowdedPartition};
 
 use super::finding::{Finding, Severity};
-use super::phrases::nodes;
-use crate::plural::{counted, counted_are};
+use super::phrases::format_nodes;
+use crate::plural::{counted, counted_with_verb};
 
 /// Maximum number of partitions that a problem names.
 const LISTED_PARTITIONS_MAX: usize = 4;
@@ -82,7 +82,7 @@ pub fn examine(health: &ClusterHealth, findings: &mut Vec<Finding>) {
     if moving.partition_count > 0 {
         let message = format!(
             "{} being moved: {}",
-            counted_are(moving.partition_count, "partition"),
+            counted_with_verb(moving.partition_count, "partition"),
             moving.format_names()
         );
         // The cluster is unhealthy only while the new replicas are out of sync.
@@ -212,7 +212,7 @@ impl SymptomGroup<'_> {
         if self.awaited_nodes.is_empty() {
             "more replicas".to_owned()
         } else {
-            nodes(self.awaited_nodes.iter().copied())
+            format_nodes(self.awaited_nodes.iter().copied())
         }
     }
 }

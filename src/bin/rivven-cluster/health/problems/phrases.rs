@@ -6,7 +6,7 @@ use rivven_cluster::quic::ClusterHealth;
 pub(super) const BYTES_PER_MIB: u64 = 1 << 20;
 
 /// Formats IDs as `node 1` or `nodes 1, 2`.
-pub(super) fn nodes(ids: impl IntoIterator<Item = NodeId>) -> String {
+pub(super) fn format_nodes(ids: impl IntoIterator<Item = NodeId>) -> String {
     let ids: Vec<String> = ids.into_iter().map(|node| node.to_string()).collect();
     format!("{} {}", if ids.len() == 1 { "node" } else { "nodes" }, ids.join(", "))
 }

@@ -8,7 +8,7 @@ use rivven_cluster::node::{JoinStage, LinkState, Part, PendingJoin, RaftStatus, 
 use rivven_cluster::quic::{ClusterHealth, MemberHealth};
 
 use super::finding::Finding;
-use super::phrases::{nodes, stuck_replacement_advice};
+use super::phrases::{format_nodes, stuck_replacement_advice};
 use crate::health::survey::{Outage, StatusReply};
 use crate::plural::counted;
 
@@ -110,7 +110,7 @@ pub fn explain_missing_leader(health: &ClusterHealth) -> Option<Finding> {
     let next_step = format!(
         "bring back {} of {}, as below. Only if they are lost for good, {last_resort}; that can lose writes",
         quorum_size - running_voters.len(),
-        nodes(missing_voters)
+        format_nodes(missing_voters)
     );
     Some(Finding::problem("no_quorum", message, next_step))
 }

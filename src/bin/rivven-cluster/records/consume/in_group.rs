@@ -16,9 +16,9 @@ use super::options::{ConsumeOptions, OnDeletion, OnDivergence};
 use super::printing::{Printer, PrinterState};
 use super::retries::{FailureCause, RetryPolicy};
 use crate::output::Failure;
-use crate::plural::counted_are;
+use crate::plural::counted_with_verb;
 use crate::records::group::fetch_group_description;
-use crate::records::stall::NOTICE_DELAY;
+use crate::records::stall::STALL_NOTICE_DELAY;
 use crate::records::start::Start;
 use crate::signals::Signals;
 
@@ -35,7 +35,7 @@ pub async fn consume(
     manager: Arc<PartitionManager>,
     retry_policy: RetryPolicy,
 ) -> Result<(), Failure> {
-    let begins_at_end = match options.start() {
+    let begins_at_end = match options.requested_start() {
         Start::At(StartAt::Earliest) => false,
         Start::At(StartAt::Latest) => true,
         Start::At(StartAt::Offset(_)) | Start::Time(_) | Start::Last(_) => {
@@ -179,7 +179,7 @@ impl Member<'_> {
             tokio::select! {
                 biased;
                 _ = self.stop_signals.next() => return Ok(Event::StopSignal),
-                () = sleep_until(last_printed_at + NOTICE_DELAY), if may_report_wait => {
+                () = sleep_until(last_printed_at + STALL_NOTICE_DELAY), if may_report_wait => {
                     may_report_wait = false;
                     self.report_wait_for_partitions();
                 }
@@ -224,7 +224,7 @@ impl Member<'_> {
             let wait_result = tokio::select! {
                 biased;
                 _ = self.stop_signals.next() => {
-                    self.printer.stop();
+                    self.printer.stop_batch();
                     // After a signal, no batch follows, whatever state the printer reports.
                     let wait_result = self.printer.wait_for_batch(LAST_RECORD_TIMEOUT).await;
                     wait_result.map(|_printer_state| PrinterState::Finished)
@@ -237,7 +237,7 @@ impl Member<'_> {
                 PrinterState::Ready => return Ok(ControlFlow::Continue(())),
                 PrinterState::Finished => return Ok(ControlFlow::Break(())),
                 // The partition was revoked, so its next owner prints the rest.
-                PrinterState::Printing if !self.consumer.owns(&batch) => self.printer.stop(),
+                PrinterState::Printing if !self.consumer.owns(&batch) => self.printer.stop_batch(),
                 PrinterState::Printing => {}
             }
         }
@@ -263,7 +263,7 @@ impl Member<'_> {
             });
         }
         if lag_of_others > 0 {
-            eprintln!("{} left to other members of the group", counted_are(lag_of_others, "record"));
+            eprintln!("{} left to other members of the group", counted_with_verb(lag_of_others, "record"));
         }
         // This member may have been assigned more partitions meanwhile.
         let is_reassigned = self.consumer.partitions() != owned_partitions;

@@ -67,7 +67,7 @@ pub async fn consume(options: &ConsumeOptions) -> Result<(), Failure> {
     let needed_partitions =
         NeededPartitions { manager: &manager, topic: &options.topic, only_partition: options.partition };
     // Tells the user if the command stalls because a partition cannot be read.
-    let result = needed_partitions.with_read_notice(consumption).await;
+    let result = needed_partitions.with_read_stall_notice(consumption).await;
     client.close();
     result
 }
@@ -109,7 +109,7 @@ async fn consume_without_group(
         };
     // If the file has positions, a partition without one was added after the last run, so all its records are unread.
     let uses_requested_start = position_file.is_empty() || options.partition.is_some();
-    let requested_start = uses_requested_start.then_some(options.start());
+    let requested_start = uses_requested_start.then_some(options.requested_start());
     let mut readers = JoinSet::new();
     for partition_number in partition_numbers.clone() {
         readers.spawn(read_partition(partition_number, requested_start, &position_file));
@@ -159,15 +159,16 @@ async fn open_position_file(
     partition_numbers: Range<u32>,
 ) -> Result<PositionFile, Failure> {
     let topic = &options.topic;
-    let mut position_file = PositionFile::read(options.position.as_deref(), topic)?;
+    let mut position_file = PositionFile::read_or_create(options.position.as_deref(), topic)?;
     if !position_file.is_empty() {
         return Ok(position_file);
     }
     let partition_numbers: Vec<u32> = partition_numbers.collect();
-    check_start_offset(manager, topic, &partition_numbers, options.start()).await?;
+    check_start_offset(manager, topic, &partition_numbers, options.requested_start()).await?;
     if must_store_start_positions(options) {
         for partition_number in partition_numbers {
-            let position = find_start_position(manager, topic, partition_number, options.start()).await?;
+            let position =
+                find_start_position(manager, topic, partition_number, options.requested_start()).await?;
             position_file.set_position(position);
         }
     }
@@ -203,7 +204,7 @@ fn selected_partitions(
 fn must_store_start_positions(options: &ConsumeOptions) -> bool {
     let may_end_early = options.count.is_some() || options.on_deletion == OnDeletion::Stop;
     let fallback_start = Start::At(options.on_deletion.fallback_start());
-    options.position.is_some() && may_end_early && options.start() != fallback_start
+    options.position.is_some() && may_end_early && options.requested_start() != fallback_start
 }
 
 /// Prints a batch, and records the position after the printed records. Breaks if the printer accepts no more.

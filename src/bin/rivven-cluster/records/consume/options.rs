@@ -74,7 +74,7 @@ impl ConsumeOptions {
     }
 
     /// Returns the start that `--last` or `--from` requests.
-    pub(super) fn start(&self) -> Start {
+    pub(super) fn requested_start(&self) -> Start {
         self.last.map_or(self.from, Start::Last)
     }
 

@@ -42,7 +42,7 @@ impl PositionFile {
     /// Reads the file, and creates it if it is missing. Fails if it is not writable, or belongs to another topic.
     ///
     /// Without a `path`, the positions are kept only in memory.
-    pub fn read(path: Option<&Path>, topic: &str) -> Result<PositionFile, Failure> {
+    pub fn read_or_create(path: Option<&Path>, topic: &str) -> Result<PositionFile, Failure> {
         let empty_file = PositionFile { topic: topic.to_owned(), ..PositionFile::default() };
         let Some(path) = path else { return Ok(empty_file) };
         let to_failure = |error: &dyn std::fmt::Display| Failure(format!("{}: {error}", path.display()));

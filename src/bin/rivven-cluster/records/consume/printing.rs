@@ -67,7 +67,7 @@ enum OutputState {
 /// How the write of a chunk has ended. A chunk consists of whole lines, and is never abandoned halfway.
 enum ChunkOutcome {
     Written,
-    /// [`Printer::stop`] was called before the first byte.
+    /// [`Printer::stop_batch`] was called before the first byte.
     Stopped,
 }
 
@@ -113,7 +113,7 @@ impl Printer {
     }
 
     /// Ends the current batch early, after the chunk that the thread is writing.
-    pub fn stop(&self) {
+    pub fn stop_batch(&self) {
         self.shared.should_stop.store(true, Ordering::Release);
     }
 

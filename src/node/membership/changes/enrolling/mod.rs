@@ -24,7 +24,7 @@ use crate::cluster_state::enrollment::{
     Admission, Change, EnrollmentRequest, EnrollmentResponse, JoinRefusal, JoinStage, JoiningNode,
     PendingJoin, ReplacedMember,
 };
-use crate::cluster_state::lineage::highest_id_of_lost_log;
+use crate::cluster_state::lineage::highest_node_id_of_lost_log;
 use crate::cluster_state::session::ControlEntry;
 use crate::node::context::Context;
 use crate::node::protocol::request::NodeReply;
@@ -68,7 +68,7 @@ pub(in crate::node) fn answer_enrollment(
         _ if cx.metadata().feature_level() < JOIN_TOKENS => Err(JoinRefusal::FeatureLevel),
         EnrollmentRequest::Tokens => {
             let now = cx.cluster_time().elapsed();
-            Ok(EnrollmentResponse::Tokens(cx.cluster_state.enrollment().status(now)))
+            Ok(EnrollmentResponse::Tokens(cx.cluster_state.enrollment().token_statuses(now)))
         }
         EnrollmentRequest::Change(change) => append_enrollment_change(cx, change),
         EnrollmentRequest::Admit(_) if cx.has_access_control() => Ok(EnrollmentResponse::NeedsProof),
@@ -96,7 +96,7 @@ fn uncertified_admissions(cx: &Context) -> Vec<(NodeId, Admission)> {
 
 /// Checks that a joiner has a valid token, or else an earlier admission whose ID has never been that of a member.
 fn check_joiner(cx: &Context, joiner: &JoiningNode) -> Result<(), JoinRefusal> {
-    match assigned_id(cx, joiner) {
+    match previously_assigned_id(cx, joiner) {
         None if cx.metadata().feature_level() < JOIN_TOKENS => Err(JoinRefusal::FeatureLevel),
         None => cx.cluster_state.enrollment().check_token(cx.cluster_time().elapsed(), &joiner.token),
         Some(joiner_id) if cx.was_ever_member(joiner_id) => Err(JoinRefusal::KeyUsed(joiner_id)),
@@ -105,14 +105,14 @@ fn check_joiner(cx: &Context, joiner: &JoiningNode) -> Result<(), JoinRefusal> {
 }
 
 /// Returns the ID of a joiner that has been admitted before.
-fn assigned_id(cx: &Context, joiner: &JoiningNode) -> Option<NodeId> {
+fn previously_assigned_id(cx: &Context, joiner: &JoiningNode) -> Option<NodeId> {
     cx.cluster_state.enrollment().admission_of(joiner).map(|(joiner_id, _)| *joiner_id)
 }
 
 /// Returns the node that a joiner asks to replace. A joiner that asks again may name its own ID, which does not count.
 fn requested_predecessor(cx: &Context, joiner: &JoiningNode) -> Option<NodeId> {
     let requested_id = joiner.replaces;
-    if requested_id == assigned_id(cx, joiner) { None } else { requested_id }
+    if requested_id == previously_assigned_id(cx, joiner) { None } else { requested_id }
 }
 
 /// Returns the members, including suspended ones, that a joiner replaces.
@@ -138,7 +138,7 @@ fn replaced_members(cx: &Context, joiner: &JoiningNode) -> BTreeSet<NodeId> {
         None => requested_members.contains(member),
     };
     let mut replaced_ids: BTreeSet<NodeId> = members_and_suspended().filter(is_replaced).collect();
-    let Some(joiner_id) = assigned_id(cx, joiner) else { return replaced_ids };
+    let Some(joiner_id) = previously_assigned_id(cx, joiner) else { return replaced_ids };
 
     // The joiner asks again. Its predecessors must have lower IDs than its own.
     replaced_ids.retain(|member| *member < joiner_id);
@@ -231,7 +231,7 @@ fn next_unused_id(cx: &Context, membership: &Membership) -> Option<NodeId> {
     let highest_assigned_id = cx.cluster_state.enrollment().last;
     let known_ids = membership.members().chain(departed_ids).chain(listed_ids).chain(highest_assigned_id);
     // A forced recovery or a restore may have lost the entries that assigned further IDs.
-    let highest_id_in_lost_log = highest_id_of_lost_log(cx.applied);
+    let highest_id_in_lost_log = highest_node_id_of_lost_log(cx.applied);
     let mut candidate = known_ids.chain(highest_id_in_lost_log).max()?;
     loop {
         candidate = NodeId::new(candidate.value().checked_add(1)?)?;
@@ -360,7 +360,7 @@ fn is_tick_due(cx: &Context) -> bool {
 }
 
 /// Returns whether a node hosts a partition that has no in-sync replica on any other node.
-pub(super) fn has_last_copy(cx: &Context, node: NodeId) -> bool {
+pub(super) fn has_last_in_sync_replica(cx: &Context, node: NodeId) -> bool {
     let mut hosted_partitions =
         cx.metadata().partitions_of(node).filter_map(|id| cx.metadata().partition(id));
     hosted_partitions.any(|partition| partition.in_sync.iter().all(|replica| *replica == node))

@@ -69,7 +69,7 @@ fn with_token() -> Cluster<KeyValue> {
 fn admit(cluster: &mut Cluster<KeyValue>, key: u8, at: u64) -> Result<u64, EnrollmentResponse> {
     let address = format!("node{at}:9093").parse().unwrap();
     let newcomer = JoiningNode { token: token(), key: [key; 32], address, replaces: None };
-    let proof = token_key().sign(&newcomer.statement()).as_ref().to_vec();
+    let proof = token_key().sign(&newcomer.message_to_sign()).as_ref().to_vec();
     let answer = order(cluster, &EnrollmentRequest::AdmitProved(newcomer, proof));
     if let EnrollmentResponse::Admitted(node, ..) = answer { Ok(node.value()) } else { Err(answer) }
 }
@@ -360,7 +360,7 @@ fn the_leader_checks_the_proof_of_the_token_itself() {
         replaces: None,
     };
     assert_eq!(order(&mut cluster, &EnrollmentRequest::Admit(newcomer(1))), EnrollmentResponse::NeedsProof);
-    let of_another = token_key().sign(&newcomer(2).statement()).as_ref().to_vec();
+    let of_another = token_key().sign(&newcomer(2).message_to_sign()).as_ref().to_vec();
     for proof in [Vec::new(), vec![0; 64], of_another] {
         assert_eq!(
             order(&mut cluster, &EnrollmentRequest::AdmitProved(newcomer(1), proof)),

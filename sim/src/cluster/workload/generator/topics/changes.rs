@@ -1,6 +1,6 @@
 //! Changes the metadata, with a command or through the partition manager.
 //!
-//! Each result is [checked against the model](Actor::claim) by a closure, which says whether one state of the model explains the
+//! Each result is [checked against the model](Actor::check_against_model) by a closure, which says whether one state of the model explains the
 //! result, or returns `None` if it cannot tell. Some state in the call's *window*, a range of log indexes, must explain it.
 //! `state.metadata_command` is the metadata command that has led to the state, with its outcome.
 #![expect(deprecated, reason = "released programs use `Recovery::Balanced`")]
@@ -20,12 +20,14 @@ use crate::cluster::app::names::FIRST_TOPIC;
 use crate::cluster::checkers::model::{DRAIN_BLOCKS_REPLICAS_LEVEL, FACTOR_CHANGE_LEVEL};
 use crate::cluster::checkers::{State, When};
 use crate::cluster::workload::actor::{Actor, Phase};
-use crate::cluster::workload::admin::{REPLICAS_MAX, create_large_topic, create_random_topic, draw_command};
-use crate::cluster::workload::generator::caller::{CallResult, Caller, may_have_written};
+use crate::cluster::workload::admin::{
+    REPLICAS_MAX, draw_command, large_topic_command, random_topic_command,
+};
+use crate::cluster::workload::generator::caller::{CallResult, RandomCaller, may_have_written};
 
 /// Makes a random change. Does nothing once all nodes are healed, so that the cluster can settle.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the manager has no method for the others")]
-pub(in crate::cluster::workload::generator) async fn change(caller: &mut Caller) -> CallResult {
+pub(in crate::cluster::workload::generator) async fn change(caller: &mut RandomCaller) -> CallResult {
     let actor = &caller.actor.clone();
     // Thousands of partitions take longer to settle.
     let is_second_half_of_faults = actor.now_ms() >= actor.shape().faults_until / 2;
@@ -62,27 +64,29 @@ pub(in crate::cluster::workload::generator) async fn change(caller: &mut Caller)
         Command::DeleteTopic { topic } => delete_topic(actor, manager, topic).await?,
         Command::SetDraining { node, is_draining, .. } => {
             actor.call(manager.set_draining(node, is_draining)).await.ok()?;
-            actor.claim(window, node, move |node, state| {
+            actor.check_against_model(window, node, move |node, state| {
                 Some(state.metadata.node(*node).is_some_and(|record| record.is_draining == is_draining))
             });
         }
         Command::SubmitPlan { .. } => {
             let Ok(Some(plan_id)) = actor.call(manager.start_plan()).await else { return None };
-            actor.claim(window, plan_id, |plan_id, state| {
+            actor.check_against_model(window, plan_id, |plan_id, state| {
                 // A plan is complete once all of its parts are submitted.
                 Some(state.metadata.plan().is_some_and(|plan| plan.id == *plan_id && plan.is_complete))
             });
         }
         Command::CancelPlan { .. } => {
             let plan_id = actor.call(manager.cancel_plan()).await.ok()?;
-            actor.claim(window, plan_id, |plan_id, state| {
+            actor.check_against_model(window, plan_id, |plan_id, state| {
                 Some(state.metadata.plan().is_some_and(|plan| plan.id == *plan_id && plan.is_cancelled))
             });
         }
         Command::SetFeatureLevel { from: current_level, to: target_level } => {
             let level = if actor.one_in(3) { current_level + 1 } else { target_level };
             actor.call(caller.client.raise_feature_level_to(level)).await.ok()?;
-            actor.claim(window, level, |level, state| Some(state.metadata.feature_level() >= *level));
+            actor.check_against_model(window, level, |level, state| {
+                Some(state.metadata.feature_level() >= *level)
+            });
         }
         command => propose(caller, command).await?,
     }
@@ -107,13 +111,13 @@ fn first_new_partition(manager: &PartitionManager, command: &Command) -> Option<
 }
 
 /// Proposes a command without the manager. Returns `None` unless the cluster accepts it.
-async fn propose(caller: &Caller, command: Command) -> CallResult {
-    let Caller { actor, client, .. } = caller;
+async fn propose(caller: &RandomCaller, command: Command) -> CallResult {
+    let RandomCaller { actor, client, .. } = caller;
     let commit_index_before = actor.progress().commit_index;
     let receipt = actor.call(client.propose_metadata(command.clone())).await.ok()?;
     let receipt_index = receipt.at.index;
     if let Err(refusal) = receipt.answer.clone() {
-        actor.claim(When::Since(receipt_index), refusal, move |refusal, state| {
+        actor.check_against_model(When::Since(receipt_index), refusal, move |refusal, state| {
             let is_refused_in_log = state
                 .metadata_command
                 .as_ref()
@@ -123,8 +127,8 @@ async fn propose(caller: &Caller, command: Command) -> CallResult {
         return None;
     }
     let is_new_entry = commit_index_before < receipt_index;
-    actor.require(is_new_entry, &receipt);
-    actor.claim(When::At(receipt_index), receipt.answer, move |answer, state| {
+    actor.check_result(is_new_entry, &receipt);
+    actor.check_against_model(When::At(receipt_index), receipt.answer, move |answer, state| {
         Some(
             state
                 .metadata_command
@@ -158,7 +162,7 @@ fn is_refused_without_entry(command: &Command, refusal: &Refusal, state: &State)
 }
 
 async fn create_topic(
-    caller: &mut Caller,
+    caller: &mut RandomCaller,
     manager: &PartitionManager,
     mut spec: TopicSpec,
     partition_count: usize,
@@ -184,7 +188,7 @@ async fn create_topic(
         handle_failed_write(caller, error, spec.name, unique_retention_seconds);
         return None;
     }
-    actor.claim(window, result, move |result, state| {
+    actor.check_against_model(window, result, move |result, state| {
         let existing_topic = state.topics.find_by_name(&spec.name);
         let is_as_requested = existing_topic.is_some_and(|(_, topic)| {
             effective_spec(&topic.spec) == effective_spec(&spec) && topic.partition_count == partition_count
@@ -207,7 +211,7 @@ fn effective_spec(spec: &TopicSpec) -> TopicSpec {
 }
 
 async fn configure_topic(
-    caller: &mut Caller,
+    caller: &mut RandomCaller,
     manager: &PartitionManager,
     id: TopicId,
     mut changes: TopicChanges,
@@ -233,7 +237,7 @@ async fn configure_topic(
     if result.is_ok() && started_at.elapsed() < actor.call_timeout() {
         caller.manager_index_min = commit_index_before;
     }
-    actor.claim(When::Since(commit_index_before), result, move |result, state| {
+    actor.check_against_model(When::Since(commit_index_before), result, move |result, state| {
         let Some((current_id, topic)) = state.topics.find_by_name(&name) else {
             return Some(result.as_ref().is_err_and(is_topic_unknown));
         };
@@ -263,7 +267,7 @@ async fn change_replication_factor(actor: &Actor, manager: &PartitionManager, id
     let seen_version = manager.with_metadata(|metadata| metadata.topic(id).map(|topic| topic.version))?;
     let window = actor.linearization_window();
     let result = unless_client_error(actor, manager.set_replication_factor(&name, replicas)).await?;
-    actor.claim(window, result, move |result, state| {
+    actor.check_against_model(window, result, move |result, state| {
         let Some((current_id, topic)) = state.topics.find_by_name(&name) else {
             return Some(result.as_ref().is_err_and(is_topic_unknown));
         };
@@ -294,7 +298,7 @@ async fn delete_topic(actor: &Actor, manager: &PartitionManager, id: TopicId) ->
     let name = topic_name(manager, id)?;
     let window = actor.linearization_window();
     let result = unless_client_error(actor, manager.delete_topic(&name)).await?;
-    actor.claim(window, result, move |result, state| {
+    actor.check_against_model(window, result, move |result, state| {
         let is_gone = matches!(result, Ok(()) | Err(PartitionError::TopicUnknown(_)));
         Some(is_gone && state.topics.find_by_name(&name).is_none())
     });
@@ -309,7 +313,7 @@ async fn add_partitions(actor: &Actor, manager: &PartitionManager, id: TopicId) 
     // A success means that the topic has grown by `added_count` from a size that it had during the call. So the closure,
     // which sees one state at a time, collects the sizes.
     let seen_partition_counts = Mutex::new(BTreeSet::new());
-    actor.claim(window, result, move |result, state| {
+    actor.check_against_model(window, result, move |result, state| {
         let Some((_, topic)) = state.topics.find_by_name(&name) else {
             return Some(result.as_ref().is_err_and(is_topic_unknown));
         };
@@ -345,12 +349,17 @@ async fn unless_client_error(
 }
 
 /// If a write has failed for certain, checks that the topic never gets the retention that identifies the write.
-fn handle_failed_write(caller: &mut Caller, error: ClientError, name: String, unique_retention_seconds: u32) {
+fn handle_failed_write(
+    caller: &mut RandomCaller,
+    error: ClientError,
+    name: String,
+    unique_retention_seconds: u32,
+) {
     caller.forget_session_if_expired(&error);
     if may_have_written(&error) {
         return;
     }
-    caller.actor.claim(When::Never, error, move |_, state| {
+    caller.actor.check_against_model(When::Never, error, move |_, state| {
         let Some((_, topic)) = state.topics.find_by_name(&name) else { return Some(false) };
         Some(topic.spec.retention.seconds == Some(unique_retention_seconds))
     });
@@ -379,23 +388,23 @@ fn topic_name(manager: &PartitionManager, topic: TopicId) -> Option<String> {
 fn random_command(actor: &Actor, metadata: &Metadata) -> Option<Command> {
     let shape = actor.shape();
     let active_count = metadata.nodes().filter(|(_, record)| record.state == NodeState::Active).count();
-    let has_enough_nodes = active_count >= REPLICAS_MAX.min(to_usize(shape.initial_members()));
+    let has_enough_nodes = active_count >= REPLICAS_MAX.min(to_usize(shape.initial_member_count()));
 
     if metadata.topic_named(FIRST_TOPIC).is_none() {
         if has_enough_nodes {
-            return actor.draw(|rng| create_random_topic(metadata, FIRST_TOPIC.to_owned(), rng));
+            return actor.with_rng(|rng| random_topic_command(metadata, FIRST_TOPIC.to_owned(), rng));
         }
         // Mostly waits for more nodes.
-        if actor.draw(|rng| rng.chance(4, 5)) {
+        if actor.with_rng(|rng| rng.chance(4, 5)) {
             return None;
         }
     }
     if shape.has_many_partitions()
-        && let Some(command) = create_large_topic(metadata, shape.partitions)
+        && let Some(command) = large_topic_command(metadata, shape.partitions)
     {
         return Some(command);
     }
-    actor.draw(|rng| draw_command(metadata, rng))
+    actor.with_rng(|rng| draw_command(metadata, rng))
 }
 
 /// Checks that the operator's procedures, such as a rolling restart, can still succeed after a command.

@@ -1,6 +1,6 @@
 //! Reads the metadata, from the cluster or from the partition manager's cached copy.
 //!
-//! Each result is [checked against the model](Actor::claim), which has a [`State`] for each log index. A [`When`] selects the
+//! Each result is [checked against the model](Actor::check_against_model), which has a [`State`] for each log index. A [`When`] selects the
 //! states, and a closure says whether a state explains the result, or `None` if it cannot tell. One state must explain it.
 
 use std::sync::Arc;
@@ -16,13 +16,13 @@ use tokio::time::timeout;
 
 use crate::cluster::checkers::{State, When};
 use crate::cluster::workload::actor::Actor;
-use crate::cluster::workload::generator::caller::{CallResult, Caller};
+use crate::cluster::workload::generator::caller::{CallResult, RandomCaller};
 use crate::cluster::world::identities::node_id;
 
 /// Makes one random read. Like the functions below, it returns `None` if a call fails or times out.
-pub(in crate::cluster::workload::generator) async fn read(caller: &mut Caller) -> CallResult {
+pub(in crate::cluster::workload::generator) async fn read(caller: &mut RandomCaller) -> CallResult {
     let manager = &caller.manager().await?;
-    let Caller { actor, client, .. } = &*caller;
+    let RandomCaller { actor, client, .. } = &*caller;
     // The manager's copy may show any state since the last one that it is known to have reached.
     let cache_window = When::Since(caller.manager_index_min);
     // Each of eight cases is equally likely. `list_moves` gets half of the first, and `follow_metadata` the other half.
@@ -36,13 +36,13 @@ pub(in crate::cluster::workload::generator) async fn read(caller: &mut Caller) -
         6 => {
             let node = random_node(actor);
             let explanation = actor.call(PartitionManager::explain(manager, node)).await.ok()?;
-            claim_explanation(actor, node, explanation);
+            check_explanation(actor, node, explanation);
             Some(())
         }
         _ => {
             let node = random_node(actor);
             let explanation = actor.call(Client::explain(client, node)).await.ok()?;
-            claim_explanation(actor, node, explanation);
+            check_explanation(actor, node, explanation);
             Some(())
         }
     }
@@ -52,7 +52,7 @@ pub(in crate::cluster::workload::generator) async fn read(caller: &mut Caller) -
 async fn wait_for_nodes(actor: &Actor, manager: &PartitionManager, cache_window: When) -> CallResult {
     let node_count = to_usize(actor.below(actor.shape().nodes + 2));
     timeout(actor.random_millis(1, 300), manager.wait_for_nodes(node_count)).await.ok()?;
-    actor.claim(cache_window, node_count, |node_count, state| {
+    actor.check_against_model(cache_window, node_count, |node_count, state| {
         Some(active_node_names(state).len() >= *node_count)
     });
     Some(())
@@ -63,7 +63,7 @@ async fn receive_event(actor: &Actor, manager: &PartitionManager) -> CallResult 
     let mut subscription = PartitionManager::subscribe(manager);
     let event = timeout(actor.random_millis(1, 500), subscription.recv()).await.ok()?;
     let Ok(MetadataEvent::Changed(index, delta)) = event else { return None };
-    actor.claim(When::At(index), delta, |delta, state| {
+    actor.check_against_model(When::At(index), delta, |delta, state| {
         Some(state.metadata_command.as_ref().is_some_and(|command| command.deltas.contains(delta)))
     });
     Some(())
@@ -75,13 +75,13 @@ fn random_node(actor: &Actor) -> NodeId {
 }
 
 /// Checks that the metadata record and the replica count in a report about a node come from one state.
-fn claim_explanation(actor: &Actor, node: NodeId, explanation: Explanation) {
+fn check_explanation(actor: &Actor, node: NodeId, explanation: Explanation) {
     let when = match &explanation.record {
         // `changed` is the log index of the record's last change.
         Some(record) => When::Since(record.changed),
         None => When::ANY_SO_FAR,
     };
-    actor.claim(when, explanation, move |explanation, state| {
+    actor.check_against_model(when, explanation, move |explanation, state| {
         let replica_count = state.metadata.partitions_of(node).count();
         Some(
             explanation.record.as_ref() == state.metadata.node(node) && explanation.replicas == replica_count,
@@ -92,7 +92,7 @@ fn claim_explanation(actor: &Actor, node: NodeId, explanation: Explanation) {
 /// Lists the replica moves, and checks that in some state they match the running reassignments.
 async fn list_moves(actor: &Actor, manager: &PartitionManager) -> CallResult {
     let move_list = actor.call(manager.moves()).await.ok()?;
-    actor.claim(When::ANY_SO_FAR, move_list, |move_list, state| {
+    actor.check_against_model(When::ANY_SO_FAR, move_list, |move_list, state| {
         let is_running = |listed_move: &Move| {
             let record = state.metadata.partition(listed_move.partition);
             let reassignment = record.and_then(|record| record.reassignment.as_deref());
@@ -133,7 +133,7 @@ pub(super) async fn check_partition_lookup(
         | PartitionError::TopicReplaced(_),
     ) = failure
     {
-        actor.claim(window, failure, move |_, state| {
+        actor.check_against_model(window, failure, move |_, state| {
             let topic = state.topics.find_by_name(&topic_name);
             let exists = topic.is_some_and(|(_, topic)| to_usize(partition_number) < topic.partition_count);
             Some(!exists)
@@ -146,8 +146,8 @@ pub(super) async fn check_partition_lookup(
 async fn follow_metadata(actor: &Actor, client: &Client) -> CallResult {
     let commit_index_before = actor.progress().commit_index;
     let (fetched_index, mut metadata) = actor.call(client.metadata()).await.ok()?;
-    actor.require(commit_index_before <= fetched_index, fetched_index);
-    claim_metadata(actor, When::At(fetched_index), fetched_index, metadata.clone());
+    actor.check_result(commit_index_before <= fetched_index, fetched_index);
+    check_metadata(actor, When::At(fetched_index), fetched_index, metadata.clone());
     actor.sleep_random_millis(0, 500).await;
     let watch = timeout(actor.random_millis(50, 500), actor.call(client.watch_metadata(fetched_index)));
     // The watch may time out, fail, or find that the node no longer has the commands.
@@ -155,18 +155,18 @@ async fn follow_metadata(actor: &Actor, client: &Client) -> CallResult {
     for (command_index, command) in &update.commands {
         let is_new = fetched_index < *command_index;
         let is_accepted = is_new && matches!(metadata.replay(*command_index, command), (Ok(_), _deltas));
-        actor.require(is_accepted, &update);
+        actor.check_result(is_accepted, &update);
     }
     // The node that has answered the watch may lag behind the fetched metadata.
     let updated_index = update.applied.max(fetched_index);
-    claim_metadata(actor, When::At(updated_index), update.applied, metadata);
+    check_metadata(actor, When::At(updated_index), update.applied, metadata);
     Some(())
 }
 
 /// Checks that the model has this metadata. `reported_index` only serves to describe a violation.
 #[track_caller]
-fn claim_metadata(actor: &Actor, when: When, reported_index: LogIndex, metadata: Metadata) {
-    actor.claim(when, reported_index, move |_, state| Some(*state.metadata == metadata));
+fn check_metadata(actor: &Actor, when: When, reported_index: LogIndex, metadata: Metadata) {
+    actor.check_against_model(when, reported_index, move |_, state| Some(*state.metadata == metadata));
 }
 
 /// Routes a key and a partition number of one of the first three topics, which need not exist.
@@ -180,10 +180,10 @@ fn check_routes(actor: &Actor, manager: &PartitionManager, cache_window: When) -
         (None, None) => true,
         (Some(_), None) | (None, Some(_)) => false,
     };
-    actor.require(is_consistent, (partition_of_key, partition_count));
+    actor.check_result(is_consistent, (partition_of_key, partition_count));
     let partition_number = actor.pick(0..8)?;
     let route = manager.route(&topic_name, RouteBy::Partition(partition_number));
-    actor.claim(cache_window, route, move |route, state| {
+    actor.check_against_model(cache_window, route, move |route, state| {
         let Some((topic, _)) = state.topics.find_by_name(&topic_name) else {
             return Some(matches!(route, Err(PartitionError::TopicUnknown(_))));
         };
@@ -215,7 +215,7 @@ fn check_cached_metadata(actor: &Actor, manager: &PartitionManager, cache_window
     let extra_nodes = if actor.one_in(2) { vec![PlanNode::new(unknown_node)] } else { Vec::new() };
     // If planning fails, there are no changes to check.
     let changes = PartitionManager::plan(manager, extra_nodes).map(|plan| plan.changes).unwrap_or_default();
-    actor.claim(cache_window, ring_owner, move |ring_owner, state| {
+    actor.check_against_model(cache_window, ring_owner, move |ring_owner, state| {
         let active_names = active_node_names(state);
         let is_owner_active = match ring_owner {
             Some(ring_owner) => active_names.contains(ring_owner),
