@@ -49,3 +49,38 @@ mod paths_of_the_guide_of_0_1_4 {
     use rivven_sim::storage::database_suite::Directory;
     use rivven_sim::storage::folder::{SimFile, SimFolder};
 }
+
+/// What a program needs to implement `Rig` on the simulated disks, like the rig that the guide shows.
+mod disks_of_the_released_guide {
+    use rivven_cluster::rng::Stream;
+    use rivven_sim::storage::block_device::{Cut, Device, DiskFaults};
+    use rivven_sim::storage::folder::SimFolder;
+    use rivven_sim::storage::page_cache::CachedFile;
+    #[expect(unused_imports, reason = "the compiler checks that the paths exist")]
+    use rivven_sim::storage::suite::{
+        agree, keeps_what_a_process_finds, knows_its_owner, makes_nothing_up, reports_a_failed_sync,
+        survives_every_cut, survives_its_ends,
+    };
+
+    const _: fn(&SimFolder, &mut Stream) = |folder, rng| {
+        let copy = SimFolder::of(folder.attach().image());
+        copy.settle();
+        folder.cut_after(folder.pending(), Cut::Torn, rng);
+        folder.cut(Cut::Killed, rng);
+        folder.set_disk_faults(DiskFaults {
+            fails_next_sync: true,
+            drops_pages: true,
+            ..folder.disk_faults()
+        });
+        folder.rot(rng);
+    };
+
+    const _: fn(&Device, &mut Stream) = |device, rng| {
+        device.settle();
+        device.cut(Cut::Lost, rng);
+        device.rot(rng);
+    };
+
+    const _: fn(&CachedFile) -> [CachedFile; 2] =
+        |file| [CachedFile::of(file.seen().clone()), CachedFile::of(file.disk().clone())];
+}

@@ -219,11 +219,11 @@ impl Core<'_> {
 
     /// Passes a control entry, which the cluster state has just applied, to the parts that it concerns.
     fn handle_control_entry(&mut self, control: ControlEntry) {
-        let Core { cx, parts: state, .. } = self;
+        let Core { cx, parts, .. } = self;
         match control {
             // The entry activates a version of the state machine, which this binary must support.
             ControlEntry::InForce(active_rules) => {
-                let supported_versions = &state.binary_versions.own;
+                let supported_versions = &parts.binary_versions.own;
                 if let Err(mismatch) = supported_versions.check(&active_rules) {
                     self.halt(Halt::OtherRules(mismatch));
                 }
@@ -237,34 +237,34 @@ impl Core<'_> {
                 // A timer may write to the database, like an empty command.
                 let command_length = 0;
                 cx.database.count_command(command_length);
-                state.comparison.on_timer_applied(cx);
+                parts.comparison.on_timer_applied(cx);
             }
             ControlEntry::Mark { .. } => self.run_or_schedule_task(TaskKind::HashState),
             ControlEntry::Audit => {
-                let takes_part = state.audits.on_audit_applied(cx);
-                if takes_part && cx.driver.runs_jobs && state.state_transfer.is_database_readable(cx) {
-                    state.verdict.begin_audit_round(cx);
+                let takes_part = parts.audits.on_audit_applied(cx);
+                if takes_part && cx.driver.runs_jobs && parts.state_transfer.is_database_readable(cx) {
+                    parts.verdict.begin_audit_round(cx);
                     self.run_or_schedule_task(TaskKind::Audit);
                 }
             }
             // A leader has published the hashes that it had at a mark or an audit.
             ControlEntry::Compare { node: leader, versions, mark: hashed_index, hashes } => {
-                state.comparison.compare_hashes(
+                parts.comparison.compare_hashes(
                     cx,
-                    &state.binary_versions,
+                    &parts.binary_versions,
                     leader,
                     versions,
                     hashed_index,
                     hashes,
                 );
-                let has_caught_up = state.readiness.check_caught_up(cx).is_ok();
-                state.verdict.record_claim(cx, leader, hashed_index, hashes, has_caught_up);
+                let has_caught_up = parts.readiness.check_caught_up(cx).is_ok();
+                parts.verdict.record_claim(cx, leader, hashed_index, hashes, has_caught_up);
                 if let Some(hash) = hashes.state {
-                    state.audits.record_claim(hashed_index, Claim { leader, versions, hash });
+                    parts.audits.record_claim(hashed_index, Claim { leader, versions, hash });
                 }
                 self.report_audit_mismatch();
             }
-            ControlEntry::Enroll(_) => state.member_tracker.schedule_review(cx),
+            ControlEntry::Enroll(_) => parts.member_tracker.schedule_review(cx),
             ControlEntry::Access(_) => cx.access.on_change_applied(cx.applied),
             ControlEntry::EndSessions(_) => cx.access.on_termination_applied(cx.applied),
             ControlEntry::SetFactor(change) => self.on_replication_factor_change(change),
@@ -279,47 +279,48 @@ impl Core<'_> {
     ///
     /// A small state is also encoded and decoded again. That finds a faulty encoding long before a snapshot replaces the log.
     pub(super) fn hash_state_at_mark(&mut self) {
-        let Core { cx, parts: state, state_machine_host: host, .. } = self;
+        let Core { cx, parts, state_machine_host, .. } = self;
         let mark_index = cx.applied;
         // The replay of a flight recording overwrites this with the recorded hash.
-        let mut answers_hash = state.comparison.answers;
-        let hash_outcome = host.hash_state(state.comparison.hash_options(cx), &mut answers_hash);
-        state.comparison.record_encoded_length(mark_index, hash_outcome.encoded_bytes);
+        let mut answers_hash = parts.comparison.answers;
+        let hash_outcome =
+            state_machine_host.hash_state(parts.comparison.hash_options(cx), &mut answers_hash);
+        parts.comparison.record_encoded_length(mark_index, hash_outcome.encoded_bytes);
         cx.count_work(MARK_WORK_UNITS);
         // `Ok(None)` means that the state was not hashed inline. An audit must then hash it.
         let was_state_hashed = hash_outcome.hash != Ok(None);
-        state.audits.on_mark(was_state_hashed);
+        parts.audits.on_mark(was_state_hashed);
         let state_hash = match hash_outcome.hash {
             Ok(Some(state_hash)) => {
-                state.snapshots.record_readable(mark_index);
+                parts.snapshots.record_readable(mark_index);
                 Some(state_hash)
             }
             Ok(None) => None,
             Err(RestoreError(reason)) => {
-                state.snapshots.record_unreadable(cx, mark_index, reason);
+                parts.snapshots.record_unreadable(cx, mark_index, reason);
                 None
             }
         };
         let hashes = Hashes { answers: answers_hash, state: state_hash };
-        state.comparison.record_hashes(cx, &state.binary_versions, mark_index, hashes);
-        state.verdict.begin_round(cx);
-        state.verdict.record_hashes(cx, cx.config.id, mark_index, hashes);
+        parts.comparison.record_hashes(cx, &parts.binary_versions, mark_index, hashes);
+        parts.verdict.begin_round(cx);
+        parts.verdict.record_hashes(cx, cx.config.id, mark_index, hashes);
     }
 
     /// Handles the hash and the length that an audit's job has computed for a large state.
     ///
     /// `None` means that the state could not be decoded again. The node then builds a snapshot, which reports the error.
     pub(super) fn handle_audit_digest(&mut self, digest: Option<StateDigest>) {
-        let Core { cx, parts: state, .. } = self;
-        let Some(audit_index) = state.audits.end_hashing(cx, digest) else { return };
+        let Core { cx, parts, .. } = self;
+        let Some(audit_index) = parts.audits.end_hashing(cx, digest) else { return };
         match digest {
             Some(StateDigest { hash: Some(hash), .. }) => {
                 let hashes = Hashes { answers: None, state: Some(hash) };
-                state.verdict.record_hashes(cx, cx.config.id, audit_index, hashes);
+                parts.verdict.record_hashes(cx, cx.config.id, audit_index, hashes);
                 self.publish_audit_hash();
                 self.report_audit_mismatch();
             }
-            None if state.snapshots.unreadable.is_none() => self.force_snapshot(),
+            None if parts.snapshots.unreadable.is_none() => self.force_snapshot(),
             Some(_) | None => {}
         }
     }
@@ -338,14 +339,14 @@ impl Core<'_> {
     ///
     /// A leader can learn of its own divergence only in this way.
     pub(super) fn handle_hash_poll(&mut self, from: NodeId, poll: HashPoll) {
-        let Core { cx, parts: state, .. } = self;
+        let Core { cx, parts, .. } = self;
         let versions = poll.versions;
-        state.verdict.handle_poll(cx, from, poll);
-        if let Some(differing_index) = state.verdict.index_outvoted_by(cx, from) {
+        parts.verdict.handle_poll(cx, from, poll);
+        if let Some(differing_index) = parts.verdict.index_outvoted_by(cx, from) {
             let last_matching_index = None;
-            state.comparison.report_difference(
+            parts.comparison.report_difference(
                 cx,
-                &state.binary_versions,
+                &parts.binary_versions,
                 from,
                 versions,
                 last_matching_index,
@@ -356,12 +357,12 @@ impl Core<'_> {
 
     /// Reports a divergence if this node's hash of the last audit differs from the leader's.
     fn report_audit_mismatch(&mut self) {
-        let Core { cx, parts: state, .. } = self;
-        if let Some(Mismatch { audit_index, claim }) = state.audits.mismatch(cx) {
+        let Core { cx, parts, .. } = self;
+        if let Some(Mismatch { audit_index, claim }) = parts.audits.mismatch(cx) {
             let last_matching_index = None;
-            state.comparison.report_difference(
+            parts.comparison.report_difference(
                 cx,
-                &state.binary_versions,
+                &parts.binary_versions,
                 claim.leader,
                 claim.versions,
                 last_matching_index,

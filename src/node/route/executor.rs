@@ -136,13 +136,13 @@ impl Core<'_> {
 
     /// Answers committed session renewals before they are applied, if they wait behind a slow state machine.
     fn answer_renewals_early(&mut self) {
-        let Core { cx, parts: state, .. } = self;
-        let is_slow = state.executor.apply_lag(cx) >= cx.config.timing.heartbeat_interval;
+        let Core { cx, parts, .. } = self;
+        let is_slow = parts.executor.apply_lag(cx) >= cx.config.timing.heartbeat_interval;
         if !is_slow || !cx.is_leader() || cx.metadata().feature_level() < RENEWAL_BEFORE_APPLY {
             return;
         }
         let Some(raft) = &cx.raft else { return };
-        let lookahead = &mut state.executor.lookahead;
+        let lookahead = &mut parts.executor.lookahead;
         let last_scanned_index = lookahead.resume_scan(cx.applied);
         for entry in raft.applicable_entries_after(last_scanned_index, TASK_ENTRIES_MAX, TASK_BYTES_MAX) {
             // A membership change has no command, and is scanned like an empty entry.
@@ -150,7 +150,7 @@ impl Core<'_> {
             let is_renewal = lookahead.scan_entry(cx.cluster_state.session_table(), entry.at.index, command);
             if is_renewal {
                 let outcome = Applied::Answered { at: entry.at, answer: Bytes::new(), is_new: false };
-                state.proposals.answer_applied_entry(cx, entry.at, Some(outcome));
+                parts.proposals.answer_applied_entry(cx, entry.at, Some(outcome));
             }
         }
     }

@@ -27,8 +27,8 @@ impl Core<'_> {
 
     /// Sends the leader the length of the longest command that still fits on this node's full disk.
     fn report_command_limit(&mut self) {
-        let Core { cx, parts: state, .. } = self;
-        let log_limit_bytes = state.snapshots.command_bytes_max();
+        let Core { cx, parts, .. } = self;
+        let log_limit_bytes = parts.snapshots.command_bytes_max();
         let database_limit_bytes = cx.database.resources.command_limit;
         let limit_bytes = [log_limit_bytes, database_limit_bytes].into_iter().flatten().min();
         if let Some(leader) = cx.leader()
@@ -61,19 +61,19 @@ impl Core<'_> {
     }
 
     fn measure_fitness(&self) -> Fitness {
-        let Core { cx, parts: state, .. } = self;
-        let command_time = state.proposals.throttle.average_command_time();
+        let Core { cx, parts, .. } = self;
+        let command_time = parts.proposals.throttle.average_command_time();
         let unapplied_entry_count =
             saturating_u32(cx.last_index().value().saturating_sub(cx.applied.value()));
         // A follower that receives no entries has no backlog, but lags nonetheless. A lag of one election timeout makes it unfit.
         let replication_lag =
-            if state.readiness.is_lagging_follower(cx) { cx.election_timeout_max() } else { Duration::ZERO };
+            if parts.readiness.is_lagging_follower(cx) { cx.election_timeout_max() } else { Duration::ZERO };
         let backlog_time = command_time.saturating_mul(unapplied_entry_count);
         Fitness {
             obstacle: self.leadership_obstacle(),
-            lag: state.executor.node_specific_lag(cx).max(backlog_time).max(replication_lag),
+            lag: parts.executor.node_specific_lag(cx).max(backlog_time).max(replication_lag),
             command_time,
-            sync_time: state.diagnosis.fastest_write_duration(cx),
+            sync_time: parts.diagnosis.fastest_write_duration(cx),
             // The other fields are not measured. The leadership review sets them.
             ..Fitness::default()
         }

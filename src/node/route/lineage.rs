@@ -15,29 +15,29 @@ use crate::node::{Halt, Rejection, Superseded};
 impl Core<'_> {
     /// Compares a peer's lineage with this node's, and passes the outcome to the part that it concerns.
     pub(super) fn handle_greeting(&mut self, from: NodeId, greeting: &Greeting) {
-        let Core { cx, parts: state, .. } = self;
-        match state.lineages.handle_greeting(cx, from, greeting) {
+        let Core { cx, parts, .. } = self;
+        match parts.lineages.handle_greeting(cx, from, greeting) {
             GreetingOutcome::NoAction => {}
-            GreetingOutcome::SameLineage => state.sightings.record_coexisting_member(cx, from),
+            GreetingOutcome::SameLineage => parts.sightings.record_coexisting_member(cx, from),
             GreetingOutcome::LaterGeneration { responder_address: answered_at } => {
-                state.sightings.record_greeting(cx, from, greeting, answered_at)
+                parts.sightings.record_greeting(cx, from, greeting, answered_at)
             }
-            GreetingOutcome::ClaimedByOtherCluster => state.other_clusters.handle_membership_claim(cx, from),
+            GreetingOutcome::ClaimedByOtherCluster => parts.other_clusters.handle_membership_claim(cx, from),
         }
     }
 
     /// Runs the periodic review of the sightings, and halts the node if they show that a later generation has replaced it.
     pub(in crate::node) fn halt_if_superseded(&mut self) {
-        let Core { cx, parts: state, .. } = self;
-        if !state.sightings.is_review_due(cx) {
+        let Core { cx, parts, .. } = self;
+        if !parts.sightings.is_review_due(cx) {
             return;
         }
         // The review needs a current member directory: an outdated one may list a member that has moved or left.
         let has_applied_all_it_can =
             cx.lacks_state || cx.indexes().is_some_and(|indexes| cx.applied >= indexes.commit);
         let cannot_catch_up_further = cx.leader().is_none() && has_applied_all_it_can;
-        let is_caught_up = state.readiness.check_caught_up(cx).is_ok() || cannot_catch_up_further;
-        if let Some(superseded) = state.sightings.review(cx, is_caught_up) {
+        let is_caught_up = parts.readiness.check_caught_up(cx).is_ok() || cannot_catch_up_further;
+        if let Some(superseded) = parts.sightings.review(cx, is_caught_up) {
             self.halt_as_superseded(superseded);
         }
     }

@@ -39,20 +39,20 @@ impl Core<'_> {
 
     /// Passes the store's measurement of the free disk space to the replicas, the snapshots and the controller.
     pub(super) fn handle_space_measured(&mut self, result: &UpkeepResult) {
-        let Core { cx, parts: state, .. } = self;
+        let Core { cx, parts, .. } = self;
         // A store may decline to measure.
         let measurement =
             if let UpkeepResult::Measured(measurement) = result { Some(measurement) } else { None };
-        let written_bytes_max = state.space.handle_measurement(measurement);
-        if let Some(replicas) = &mut state.replica_host.replicas {
+        let written_bytes_max = parts.space.handle_measurement(measurement);
+        if let Some(replicas) = &mut parts.replica_host.replicas {
             replicas.limit_total_written_bytes(written_bytes_max);
         }
         if let Some(measurement) = measurement
             && let Some(shortage) = measurement.shortage
         {
-            state.replica_host.handle_disk_full(shortage.missing_bytes);
-            state.snapshots.handle_disk_full(cx, shortage.space_for_entries);
-            state.leadership.schedule_review_now(cx);
+            parts.replica_host.handle_disk_full(shortage.missing_bytes);
+            parts.snapshots.handle_disk_full(cx, shortage.space_for_entries);
+            parts.leadership.schedule_review_now(cx);
             self.begin_snapshot_if_due();
         }
         self.answer_disk_query();
@@ -79,14 +79,14 @@ impl Core<'_> {
 
     /// Responds to the controller's pending disk query, if there is one and it does not wait for a measurement.
     fn answer_disk_query(&mut self) {
-        let Core { cx, parts: state, .. } = self;
-        let Some(replicas) = &state.replica_host.replicas else { return };
-        let is_full = state.replica_host.is_full_for_records();
-        let Some((controller, report)) = state.space.take_report(replicas, &state.repair, is_full) else {
+        let Core { cx, parts, .. } = self;
+        let Some(replicas) = &parts.replica_host.replicas else { return };
+        let is_full = parts.replica_host.is_full_for_records();
+        let Some((controller, report)) = parts.space.take_report(replicas, &parts.repair, is_full) else {
             return;
         };
         if controller == cx.config.id {
-            state.controller_host.handle_disk_report(cx, controller, report);
+            parts.controller_host.handle_disk_report(cx, controller, report);
         } else if cx.can_send_without_delay() {
             cx.send_to(controller, PeerMessage::DiskReport(report));
         }
@@ -94,15 +94,15 @@ impl Core<'_> {
 
     /// Appends a change of a replication factor. The reply follows when it is applied.
     pub(super) fn change_replication_factor(&mut self, id: RequestId, sender: &Sender, change: FactorChange) {
-        let Core { cx, parts: state, .. } = self;
+        let Core { cx, parts, .. } = self;
         if cx.leader() != Some(cx.config.id) {
             return cx.reject_request(id, cx.not_leader_rejection());
         }
         // The change is validated against the applied metadata, which is stale while the voters or the feature level change.
         let may_have_stale_metadata =
             !cx.has_applied_voting_decisions() || is_raising_initial_feature_level(cx);
-        let is_at_proposal_limit = state.proposals.in_flight_count() >= cx.config.limits.proposals_max;
-        if may_have_stale_metadata || state.leaving.rejects_commands() || is_at_proposal_limit {
+        let is_at_proposal_limit = parts.proposals.in_flight_count() >= cx.config.limits.proposals_max;
+        if may_have_stale_metadata || parts.leaving.rejects_commands() || is_at_proposal_limit {
             return cx.reject_request(id, Rejection::Busy);
         }
         // The grants of a topic are the same for all of its partitions.
@@ -127,12 +127,12 @@ impl Core<'_> {
 
     /// Handles an applied change of a replication factor. Clients cannot apply it incrementally, so they fetch the metadata again.
     pub(super) fn on_replication_factor_change(&mut self, change: FactorChange) {
-        let Core { cx, parts: state, .. } = self;
+        let Core { cx, parts, .. } = self;
         let partition_count = cx.metadata().topic(change.topic).map_or(0, |topic| topic.partitions.len());
         // Each partition of the topic counts towards the work budget of this step.
         cx.count_work(partition_count);
-        state.metadata_watchers.reset_history(cx);
-        state.controller_host.on_replication_factor_change(cx);
+        parts.metadata_watchers.reset_history(cx);
+        parts.controller_host.on_replication_factor_change(cx);
         cx.emit_event(Event::Metadata { at: cx.applied, deltas: vec![Delta::Topic(change.topic)] });
     }
 }

@@ -63,15 +63,15 @@ impl Core<'_> {
     ///
     /// A member that does not know its own metadata to be current rejects the request, or the client's copy would be stale, too.
     fn watch_metadata(&mut self, id: RequestId, after_index: LogIndex) {
-        let Core { cx, parts: state, .. } = self;
+        let Core { cx, parts, .. } = self;
         let is_member = cx.raft.is_some();
-        let current_until = state.readiness.state_current_until(cx);
+        let current_until = parts.readiness.state_current_until(cx);
         if is_member && current_until.is_none() {
             cx.reject_request(id, Rejection::Unconfirmed);
         } else if let Some(current_until) = current_until
-            && after_index >= state.metadata_watchers.last_change_index()
+            && after_index >= parts.metadata_watchers.last_change_index()
         {
-            state.metadata_watchers.watch(cx, id, after_index, current_until);
+            parts.metadata_watchers.watch(cx, id, after_index, current_until);
         } else {
             // There are changes to return at once, or the node is no member yet and the queue rejects the request.
             self.queue_local_read(id, ReadRequest::MetadataChanges { after: after_index });
@@ -82,7 +82,7 @@ impl Core<'_> {
     fn serve_request(&mut self, id: RequestId, sender: Arc<Sender>, request: RemoteRequest) {
         // `seen` is set only when a long poll runs again.
         let query_request = |sender, bytes| ReadRequest::State(Query { sender, bytes, seen: None });
-        let Core { cx, parts: state, .. } = self;
+        let Core { cx, parts, .. } = self;
         match request {
             RemoteRequest::Propose(proposal) => {
                 self.handle_proposal(id, Submitted { sender: Some(sender), proposal })
@@ -95,24 +95,24 @@ impl Core<'_> {
             }
             RemoteRequest::Metadata => self.queue_linearizable_read(id, ReadRequest::Metadata),
             RemoteRequest::FollowMetadata { after } => self.watch_metadata(id, after),
-            RemoteRequest::Explain { node } => state.controller_host.explain_node_state(cx, id, node),
+            RemoteRequest::Explain { node } => parts.controller_host.explain_node_state(cx, id, node),
             RemoteRequest::Partition { partition, epoch, request } => {
-                state.replica_host.handle_partition_request(cx, id, sender, partition, epoch, request)
+                parts.replica_host.handle_partition_request(cx, id, sender, partition, epoch, request)
             }
             RemoteRequest::Exchange(_direction, exchange) => {
-                state.replica_host.handle_exchange(cx, id, sender, exchange)
+                parts.replica_host.handle_exchange(cx, id, sender, exchange)
             }
-            RemoteRequest::Members => match state.member_tracker.members(cx) {
+            RemoteRequest::Members => match parts.member_tracker.members(cx) {
                 Some(members) => cx.reply(id, Reply::Members(Box::new(members))),
                 None => cx.reject_request(id, Rejection::NotFormed),
             },
             RemoteRequest::AddMember { node, address, votes: is_voter } => {
-                state.member_tracker.add_member(cx, &state.proposals, id, node, address, is_voter)
+                parts.member_tracker.add_member(cx, &parts.proposals, id, node, address, is_voter)
             }
             RemoteRequest::ChangeMembers(steps) => {
-                state.member_tracker.change_members(cx, &state.proposals, id, sender.principal.role(), steps)
+                parts.member_tracker.change_members(cx, &parts.proposals, id, sender.principal.role(), steps)
             }
-            RemoteRequest::TransferLeadership { to } => state.member_tracker.request_hand_over(cx, id, to),
+            RemoteRequest::TransferLeadership { to } => parts.member_tracker.request_hand_over(cx, id, to),
             RemoteRequest::Status => self.queue_local_read(id, ReadRequest::Status),
             // A driver that has a flight recorder answers this request itself.
             RemoteRequest::WriteFlightRecording => {

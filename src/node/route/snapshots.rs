@@ -58,17 +58,17 @@ impl Core<'_> {
 
     /// Passes a peer's message to the snapshot transfers. Reports and refuses a snapshot that exceeds the size limit.
     pub(super) fn handle_snapshot_message(&mut self, from: NodeId, message: SnapshotMessage) {
-        let Core { cx, parts: state, .. } = self;
-        if let Some(meta) = oversized_snapshot(cx, &state.join, &state.snapshots, from, &message)
-            && !state.snapshots.is_refusing_snapshots(cx.now)
+        let Core { cx, parts, .. } = self;
+        if let Some(meta) = oversized_snapshot(cx, &parts.join, &parts.snapshots, from, &message)
+            && !parts.snapshots.is_refusing_snapshots(cx.now)
         {
             let bytes = meta.length;
             let limit = cx.config.limits.snapshot_state_bytes_max;
             let reason = NotReady::SnapshotTooLarge { bytes, limit };
-            state.snapshots.start_refusing_snapshots(cx.now, meta.at.index, reason);
+            parts.snapshots.start_refusing_snapshots(cx.now, meta.at.index, reason);
             cx.emit_event(Event::SnapshotTooLarge { bytes, limit });
         }
-        state.transfers.handle_message(cx, &state.join, &state.snapshots, from, message);
+        parts.transfers.handle_message(cx, &parts.join, &parts.snapshots, from, message);
         self.finish_incoming_snapshot();
     }
 

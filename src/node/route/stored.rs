@@ -52,13 +52,13 @@ impl Core<'_> {
 
     /// Passes a peer's message to the transfer of the database's state, or answers its request for a snapshot.
     pub(super) fn handle_state_transfer_message(&mut self, from: NodeId, message: StateMessage) {
-        let Core { cx, parts: state, .. } = self;
+        let Core { cx, parts, .. } = self;
         match message {
             StateMessage::Request(request_number, request) => {
-                state.state_transfer.handle_request(cx, from, request_number, request)
+                parts.state_transfer.handle_request(cx, from, request_number, request)
             }
             StateMessage::Chunk(request_number, chunk) => {
-                state.state_transfer.handle_chunk(cx, from, request_number, chunk)
+                parts.state_transfer.handle_chunk(cx, from, request_number, chunk)
             }
             StateMessage::WantsSnapshot(index) => self.send_snapshot_at_or_after(from, index),
         }
@@ -66,14 +66,14 @@ impl Core<'_> {
 
     /// Sends a member a snapshot at or after `index`. If there is none, builds one for the member's next request.
     fn send_snapshot_at_or_after(&mut self, to: NodeId, index: LogIndex) {
-        let Core { cx, parts: state, .. } = self;
-        if !cx.is_leader() || !cx.is_member(to) || state.transfers.is_sending_to(to) {
+        let Core { cx, parts, .. } = self;
+        if !cx.is_leader() || !cx.is_member(to) || parts.transfers.is_sending_to(to) {
             return;
         }
         if cx.applied < index {
             // The member's database is ahead of this leader's applied index, so no snapshot can cover it yet. The leader may
             // be unable to commit without that member, but entries that the member has applied are known to be committed.
-            state.state_transfer.commit_if_stalled(cx, index);
+            parts.state_transfer.commit_if_stalled(cx, index);
             return;
         }
         let is_snapshot_recent_enough =
@@ -82,7 +82,7 @@ impl Core<'_> {
             self.force_snapshot();
             return;
         }
-        let is_sending = state.transfers.try_send_snapshot(cx, to);
+        let is_sending = parts.transfers.try_send_snapshot(cx, to);
         if !is_sending {
             self.force_snapshot();
         }
@@ -92,16 +92,16 @@ impl Core<'_> {
     ///
     /// The node keeps running. If the disk has failed, the next write fails too, and halts the node.
     pub(super) fn handle_unreadable_database(&mut self, reader: DatabaseReader, reason: String) {
-        let Core { cx, parts: state, .. } = self;
+        let Core { cx, parts, .. } = self;
         cx.database.record_failure(cx.now, reader);
         cx.emit_event(Event::DatabaseUnreadable { reader, reason });
         match reader {
             // The audit ends without a hash.
             DatabaseReader::Audit => {
-                state.audits.end_hashing(cx, None);
+                parts.audits.end_hashing(cx, None);
             }
             // An empty chunk ends the pending read, and nothing is sent.
-            DatabaseReader::Transfer(to) => state.state_transfer.handle_chunk_read(cx, to, Bytes::new()),
+            DatabaseReader::Transfer(to) => parts.state_transfer.handle_chunk_read(cx, to, Bytes::new()),
             DatabaseReader::Query | DatabaseReader::Backup => {}
         }
     }

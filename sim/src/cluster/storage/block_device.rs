@@ -24,6 +24,8 @@ use crate::cluster::storage::content::Content;
 use crate::cluster::storage::folder::{Image, SimFolder};
 use crate::cluster::storage::page_cache::{CachedFile, PAGE_BYTES, SECTOR_BYTES};
 pub use crate::kit::faults::CrashMode;
+#[doc(hidden)]
+pub use crate::kit::faults::Cut;
 use crate::kit::runtime::choice::below;
 
 /// A command to the device. It is *pending*, and a crash may discard it, until [`Device::settle`] completes it.

@@ -14,6 +14,9 @@ mod targeted;
 
 pub use self::bursts::draw_burst_plan;
 pub use self::effects::Effects;
+/// The name of [`CrashMode`] in earlier releases.
+#[doc(hidden)]
+pub use self::fault::CrashMode as Cut;
 pub use self::fault::{Ailment, CrashMode, Fault, NODES_MAX_LARGE, Substitute, Window};
 pub use self::kind::{FaultKind, WorldKind};
 pub use self::network::{Damage, Host, NetworkFaults, NetworkOutcome};

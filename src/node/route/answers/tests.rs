@@ -189,10 +189,10 @@ fn status_requests_are_answered_first() {
 fn encoded_metadata_is_cached_until_it_changes() {
     let mut node = with_long_value(usize::MAX);
     let encoded = |node: &mut Node<KeyValue>| {
-        let Core { cx, parts: state, .. } = node.core_mut();
-        state
+        let Core { cx, parts, .. } = node.core_mut();
+        parts
             .metadata_cache
-            .encode_or_enqueue(cx, &state.metadata_watchers, RequestId::new(1))
+            .encode_or_enqueue(cx, &parts.metadata_watchers, RequestId::new(1))
             .expect("it is written here")
     };
     let first = encoded(&mut node);

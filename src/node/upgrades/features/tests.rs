@@ -349,8 +349,8 @@ fn first_leader_raises_level_if_all_founding_nodes_support_it() {
         let expected = if reports_features { FEATURE_LEVEL } else { FEATURE_LEVEL_FIRST };
         assert_eq!(pair.nodes[leader].metadata().feature_level(), expected);
         pair.pass(BOOTSTRAP_WINDOW_MIN);
-        let Core { cx, parts: state, .. } = pair.nodes[leader].core();
-        assert_eq!(state.registrations.deadline(cx), None, "a founder of an earlier version may stay");
+        let Core { cx, parts, .. } = pair.nodes[leader].core();
+        assert_eq!(parts.registrations.deadline(cx), None, "a founder of an earlier version may stay");
     }
 }
 

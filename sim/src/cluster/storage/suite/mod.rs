@@ -33,8 +33,16 @@ use rivven_cluster::time::WallSeconds;
 pub use self::redb_rig::RedbRig;
 use self::rig::node_id;
 pub use self::rig::{Rig, owner};
+// The names of earlier releases.
 pub(crate) use self::segment_rig::SEGMENT_BYTES;
 pub use self::segment_rig::SegmentRig;
+#[doc(hidden)]
+pub use self::{
+    check_corruption_is_detected as makes_nothing_up, check_failed_sync_is_reported as reports_a_failed_sync,
+    check_recovered_state_is_durable as keeps_what_a_process_finds,
+    check_rejects_other_owner as knows_its_owner, check_steps_are_atomic as survives_every_cut,
+    check_stores_agree as agree, check_writes_survive_restarts as survives_its_ends,
+};
 
 use crate::kit::runtime::choice::below;
 
