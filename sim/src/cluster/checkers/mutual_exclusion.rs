@@ -134,7 +134,7 @@ impl MutualExclusion {
         self.tenures.push(tenure);
     }
 
-    /// Records a transaction if it is a [`Departure`]: its `then` branch scans a range, and deletes it.
+    /// Records a transaction if it is a `Departure`: its `then` branch scans a range, and deletes it.
     pub fn on_transaction(&mut self, index: LogIndex, transaction: &Transaction) {
         if let [Operation::Scan(_), Operation::Delete(range)] = &transaction.then[..] {
             self.departures.push(Departure { keys: range.clone(), index });

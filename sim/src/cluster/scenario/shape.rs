@@ -482,7 +482,7 @@ impl Shape {
     }
 
     /// Makes the shape large in one respect: dozens of members, thousands of partitions, or hundreds of thousands of
-    /// entries. `variant` decides which, as [`Kind::of`] returns it.
+    /// entries. `variant` decides which, as [`Kind::with_variant_for_seed`] returns it.
     pub fn enlarge(&mut self, variant: u64, rng: &mut Stream) {
         // Each of the three cases gets a third of the variants.
         match variant * 3 / VARIANT_COUNT {

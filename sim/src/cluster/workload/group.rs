@@ -2,7 +2,7 @@
 //!
 //! Members start late, leave and rejoin, crash, take their records in small batches, and sometimes need longer for their
 //! records than a rebalance allows. When the other programs stop (*the work is over*), the members continue until the group
-//! has processed its backlog, which is [`Phase::Drained`].
+//! has processed its backlog, which is `Phase::Drained`.
 
 use core::time::Duration;
 use std::sync::{Arc, Mutex};
