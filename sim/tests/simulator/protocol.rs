@@ -313,7 +313,7 @@ fn violation_becomes_inevitable_at_its_cause_not_at_its_detection() {
     assert!(before.at <= cause && cause < after.at, "{cause:?} is not between {before:?} and {after:?}");
     assert!(after.at - before.at < Duration::from_secs(1), "{before:?} to {after:?}");
     for share in shares {
-        assert_eq!(share.failed_runs == 40, share.at > cause, "{share:?}, and the cause is at {cause:?}");
+        assert_eq!(share.failed == 40, share.at > cause, "{share:?}, and the cause is at {cause:?}");
     }
 }
 

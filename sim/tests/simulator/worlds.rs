@@ -105,7 +105,7 @@ fn rerandomizing_after_the_last_decision_changes_nothing() {
     let app = || Miscounting { nodes: scenario.shape.nodes, made: Rc::default() };
     let shares = find_inevitable_time(&scenario, &app, Rule::StateMachineSafety, end, &question).shares;
     assert!(shares.windows(2).all(|pair| pair[0].at < pair[1].at), "{shares:?}");
-    assert_eq!((shares.len(), shares.last().map(|share| share.failed_runs)), (5, Some(6)), "{shares:?}");
+    assert_eq!((shares.len(), shares.last().map(|share| share.failed)), (5, Some(6)), "{shares:?}");
 
     let world = || World::new(scenario.clone(), app(), Options::default());
     let mut one = world();

@@ -125,20 +125,18 @@ impl SegmentLog {
         };
         let State { boot: boot_id, standing: formation_state, hard_state, .. } = replay.state.clone();
         let entries = replay.entries;
+        let current_number = recovered_log.current_segment.header.number;
         let mut log = SegmentLog {
             scrub_ahead: ScrubAhead::new(folder.clone_handle()),
             preallocator: Preallocator::new(folder.clone_handle()),
-            checkpointer: Checkpointer::new(
-                folder.clone_handle(),
-                recovered_log.current_segment.header.number,
-            ),
+            checkpointer: Checkpointer::new(folder.clone_handle(), current_number),
             folder,
             owner_hash,
             salt,
             segment_bytes,
             closed_segments: replay.full_segments,
             spares: recovered_log.spares,
-            last_compaction_segment: recovered_log.current_segment.header.number,
+            last_compaction_segment: current_number,
             is_out_of_space: false,
             has_reported_full_disk: false,
             is_space_monitored: false,
@@ -159,7 +157,7 @@ impl SegmentLog {
             failed_read_count: 0,
             corrected_bits: recovered_log.corrected_bits,
         };
-        log.position_cache.add_current(log.current.header.number, recovered_log.batch_positions);
+        log.position_cache.add_current(current_number, recovered_log.batch_positions);
         let disk_space = log
             .check_space_at_start(replay.payload_bytes_since_snapshot)
             .map_err(|error| log.storage_error(&error))?;

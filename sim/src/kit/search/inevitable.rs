@@ -105,7 +105,7 @@ pub struct Share {
     /// Time from which the random choices differ from those of the original run.
     pub at: Duration,
     /// Number of runs that violate the invariant.
-    pub failed_runs: u64,
+    pub failed: u64,
 }
 
 /// Result of the search.
@@ -166,7 +166,7 @@ impl Answer {
             "share of {run_count} runs that violate the same invariant if the random choices change from this time on:\n"
         );
         for sample in &self.shares {
-            let bar = "█".repeat(to_usize(sample.failed_runs * PLOT_WIDTH / run_count.max(1)));
+            let bar = "█".repeat(to_usize(sample.failed * PLOT_WIDTH / run_count.max(1)));
             let seconds = sample.at.as_secs_f64();
             let percent = self.failure_percent(*sample);
             let _ = writeln!(text, "{seconds:>12.6} s {percent:>4} %  {bar}");
@@ -203,7 +203,7 @@ impl Answer {
     }
 
     fn failure_percent(&self, sample: Share) -> u64 {
-        sample.failed_runs * 100 / self.draws.max(1)
+        sample.failed * 100 / self.draws.max(1)
     }
 }
 
@@ -218,18 +218,18 @@ fn find_steepest_rise(samples: &[Share], runs_per_sample: u64) -> Option<(Share,
 
 /// Returns how many more runs fail in `after` than in `before`, or 0 if fewer fail.
 fn added_failures(before: Share, after: Share) -> u64 {
-    after.failed_runs.saturating_sub(before.failed_runs)
+    after.failed.saturating_sub(before.failed)
 }
 
 /// Checks with a two-proportion z-test that a rise is larger than chance.
 fn is_significant_rise(before: Share, after: Share, runs_per_sample: u64) -> bool {
     let rise = u128::from(added_failures(before, after));
     let total_runs = 2 * u128::from(runs_per_sample);
-    let failed_runs = u128::from(before.failed_runs + after.failed_runs);
-    let passed_runs = total_runs.saturating_sub(failed_runs);
-    // With the pooled share p = failed_runs / total_runs, z² = rise² / (total_runs * p * (1 - p)).
+    let failed = u128::from(before.failed + after.failed);
+    let passed_runs = total_runs.saturating_sub(failed);
+    // With the pooled share p = failed / total_runs, z² = rise² / (total_runs * p * (1 - p)).
     // This is z² > threshold², multiplied out so that it needs only integers.
-    rise.pow(2) * total_runs > Z_SCORE_THRESHOLD.pow(2) * failed_runs * passed_runs
+    rise.pow(2) * total_runs > Z_SCORE_THRESHOLD.pow(2) * failed * passed_runs
 }
 
 /// Counts the failing runs for each time, with several runs in parallel.
@@ -252,7 +252,7 @@ fn take_samples(
     });
     let mut samples = Vec::new();
     for (at, count) in times.iter().zip(failure_counts) {
-        samples.push(Share { at: *at, failed_runs: count.into_inner() });
+        samples.push(Share { at: *at, failed: count.into_inner() });
     }
     samples
 }
@@ -262,7 +262,7 @@ mod tests {
     use super::*;
 
     fn sample(at: u64, failed: u64) -> Share {
-        Share { at: Duration::from_secs(at), failed_runs: failed }
+        Share { at: Duration::from_secs(at), failed }
     }
 
     #[test]

@@ -162,8 +162,8 @@ async fn run_process(shared: Shared, host: u64, installation: Installation) -> R
     lock(&hardware.disk).database.complete_pending_operations();
     let node = node.map_err(|error| check_and_classify_error(&shared, host, &hardware, error))?;
     let priority = shared.site.shape.priority(node_id);
-    let is_default_priority = priority == 0;
-    if !is_default_priority {
+    // The default is 0.
+    if priority != 0 {
         // This fails only if the node has stopped, which `serve` reports.
         node.set_priority(priority).await.ok();
     }
