@@ -10,7 +10,7 @@ use crate::node::backup::data::ExportResult;
 use crate::partition::controller::Repairs;
 
 /// Selects the low 62 bits. A [`JobId`] travels in a request ID, whose highest two bits mark a job.
-const JOB_ID_MASK: u64 = (1 << 62) - 1;
+const JOB_ID_MASK: u64 = u64::MAX >> 2;
 
 /// The result of a job. Where a field is optional, `None` means that the job could not run.
 #[derive(Clone, Debug, PartialEq)]

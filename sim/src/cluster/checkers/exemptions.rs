@@ -1,4 +1,4 @@
-//! Everything that the simulator excuses or avoids, each with its reason.
+//! (Ours) Everything that the simulator excuses or avoids, each with its reason.
 //!
 //! An *exemption* is a check that is skipped, a fault that is not injected, or a simulated operator who waits for a safe moment.
 //! Each can hide bugs, so each needs a variant of [`Exemption`] and a [`Justification`], which a test looks up in the manual.

@@ -1,4 +1,4 @@
-//! A model of the access policy, and of the permissions that the requests of tenants need.
+//! (Ours) A model of the access policy, and of the permissions that the requests of tenants need.
 //!
 //! It shares no logic with the library. A *tenant* is a client that the policy may restrict, and its request needs a permission for
 //! each of the [`TENANT_KEYS`] that it touches.
