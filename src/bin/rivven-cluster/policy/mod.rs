@@ -24,7 +24,7 @@ const GRANT_FLAGS: [&str; 3] = ["read", "write", "produce"];
 /// Issue named certificates, restrict clients, and revoke access.
 ///
 /// A name is `NAME.client` or `NAME.operator`. Certificates without a name are `client` and `operator`. Except for
-/// `issue` and `show_own_access`, these commands need an operator certificate.
+/// `issue` and `show`, these commands need an operator certificate.
 #[derive(clap::Args)]
 pub struct Options {
     #[command(subcommand)]
