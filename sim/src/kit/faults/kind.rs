@@ -163,7 +163,7 @@ impl FaultKind {
     }
 
     /// Returns whether the fault is an *operation*: an incident or procedure that has a plan of its own, and is never drawn for a
-    /// [burst](super::bursts) of random faults. It need not involve an operator.
+    /// burst of random faults. It need not involve an operator.
     pub fn is_operation(self) -> bool {
         // The operations are declared last.
         self >= FaultKind::Recovery
