@@ -217,7 +217,7 @@ impl NodeFile {
     /// Fails if the backup is of another node, and `init` has not created the directory.
     fn folder_needing_setup(&self, backup: &Backup<impl Read>) -> Result<Option<NodeFolder>, OfflineError> {
         let has_sibling = |name| self.path.with_file_name(name).exists();
-        // This fails without a certificate, which is an error only if the directory is not set up anew.
+        // This fails without a certificate, which is an error only if the directory is not being set up again.
         let expected_owner = self.owner();
         let is_backup_of_this_node =
             expected_owner.as_ref().is_ok_and(|owner| backup.check_owner(owner).is_ok());

@@ -261,7 +261,7 @@ impl AsyncUdpSocket for Socket {
             let datagram = Datagram { from: self.address, payload: transmit.contents.to_vec() };
             let arrival = Arrival { at: arrives_at, sequence_number: state.datagram_count };
             mailbox.datagrams.insert(arrival, datagram);
-            // The receiver must set its timer anew, because it has none or waits for a later datagram.
+            // The receiver must reset its timer, because it has none or waits for a later datagram.
             if arrives_first && let Some(waker) = mailbox.waker.take() {
                 waker.wake();
             }

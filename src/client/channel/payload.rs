@@ -1,6 +1,6 @@
 //! The records of a batch before they are encoded.
 //!
-//! A batch is encoded anew each time that it is sent, and only once the flow control window has room for it. A producer therefore
+//! A batch is re-encoded each time that it is sent, and only once the flow control window has room for it. A producer therefore
 //! holds encoded copies only of the batches in flight, however many of its partitions are waiting.
 
 use std::sync::Arc;

@@ -123,7 +123,7 @@ impl Context {
     /// Returns the reply to a metadata change that the leader refuses without appending it to the log.
     ///
     /// `is_ahead_of_metadata` says whether the change names a later version than the applied metadata has. The client may then
-    /// know entries that this leader has yet to apply, so it is told to retry.
+    /// know entries that this leader has yet to apply, so it is asked to retry.
     pub(in crate::node) fn metadata_refusal_reply(
         &mut self,
         refusal: Refusal,

@@ -45,7 +45,7 @@ pub(super) struct SegmentLog {
     pub(super) last_compaction_segment: u64,
     /// Whether the last attempt to create a spare file has failed for lack of space.
     pub(super) is_out_of_space: bool,
-    /// Whether the log has told the node that the disk is full, and has not told it of new space since.
+    /// Whether the log has reported a full disk to the node, and no new space since.
     pub(super) has_reported_full_disk: bool,
     /// Whether the node [measures](super::space) the free space, and so stops writing partition records by itself.
     pub(super) is_space_monitored: bool,

@@ -118,7 +118,7 @@ impl Checkers {
     /// Records that the Raft leader has halted.
     ///
     /// A node with a lasting fault may keep working for a while, for example in space that it had reserved on a full disk. Its
-    /// first halt then disturbs the cluster anew, which gets time to recover.
+    /// first halt then disturbs the cluster again, which gets time to recover.
     pub(super) fn on_leader_halt(&mut self, node: u64) {
         let is_first_faulty_halt = self.availability.record_halt_if_faulty(node, self.now);
         if is_first_faulty_halt {

@@ -88,7 +88,7 @@ impl CompleteCopies {
         self.applied_index = snapshot.at.index;
         self.has_missed_entry = false;
         self.unapplied_entries.retain(|at, _| at.index > snapshot.at.index);
-        // The histories begin anew, as if one command had changed all topics.
+        // The histories restart, as if one command had changed all topics.
         self.partitions.clear();
         self.active_node_history.clear();
         let topic_ids: Vec<TopicId> = self.state.metadata().topics().map(|(id, _)| id).collect();

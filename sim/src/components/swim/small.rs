@@ -406,7 +406,7 @@ fn slot_at(address: SocketAddr) -> usize {
     (0..MEMBER_COUNT).find(|slot| address_of(*slot) == address).expect("the address of a member")
 }
 
-/// Returns the ID that the receiver of a request sees. It includes the requester, so that the answer finds its way back.
+/// Returns the ID that the receiver of a request sees. It includes the requester, so that the answer can be routed.
 fn combine_call_id(requester: usize, CallId(call): CallId) -> CallId {
     CallId((call << REQUESTER_ID_BITS) | id_of_slot(requester).value())
 }

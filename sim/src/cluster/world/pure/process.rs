@@ -432,7 +432,7 @@ impl<M: StateMachine> Process<M> {
         let RunningNode::Current(driven) = &self.running_node else { return None };
         let recorder = self.flight_recorder.get_or_insert_with(new_ring);
         let tape = recorder.take(Reason::Asked);
-        // A new recorder starts to record once it is told that the outputs are drained.
+        // A new recorder starts to record once it is notified that the outputs are drained.
         recorder.settled(&driven.node);
         tape
     }

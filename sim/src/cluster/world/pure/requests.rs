@@ -58,7 +58,7 @@ impl<A: Application> World<A> {
         // `None` if all transmissions are lost.
         let mut arrival_at = None;
         for delay_millis in TRANSMISSION_DELAYS_MILLIS {
-            // Each call draws anew whether the packet is lost.
+            // Each call draws independently whether the packet is lost.
             if let Some(undelayed_arrival) = self.schedule_stream_packet(path, leaves_at, message_bytes) {
                 arrival_at = Some(undelayed_arrival + delay_millis * MILLISECOND);
                 break;
