@@ -86,7 +86,7 @@ pub fn score(key: u64, node_hash: u64) -> u64 {
 }
 
 /// The finalizer of MurmurHash3: a change of one input bit changes each output bit with probability one half.
-fn fmix64(mut bits: u64) -> u64 {
+pub(super) fn fmix64(mut bits: u64) -> u64 {
     bits ^= bits >> 33;
     bits = bits.wrapping_mul(0xFF51_AFD7_ED55_8CCD);
     bits ^= bits >> 33;

@@ -89,7 +89,9 @@ impl Metadata {
                 let is_eligible =
                     self.partition(id).is_some_and(|partition| partition.eligible.contains(&node));
                 if is_eligible {
-                    self.change_partition(id, Why::Fenced(node), |partition| partition.mark_doubted(node));
+                    self.change_partition(id, Why::Fenced(node), |partition| {
+                        partition.mark_possible_data_loss(node)
+                    });
                 }
             }
         }
@@ -251,7 +253,7 @@ impl Metadata {
             let is_in_sync = partition.in_sync.contains(&node);
             let is_eligible = partition.eligible.contains(&node);
             if may_have_lost_data && (is_in_sync || is_eligible) {
-                self.change_partition(id, cause, |partition| partition.mark_doubted(node));
+                self.change_partition(id, cause, |partition| partition.mark_possible_data_loss(node));
             } else if is_in_sync {
                 self.change_partition(id, cause, |partition| {
                     partition.in_sync.retain(|member| *member != node)

@@ -220,7 +220,7 @@ impl Partition {
     }
 
     /// Marks that `node` may have lost records: it is neither in sync nor eligible any longer.
-    pub(super) fn mark_doubted(&mut self, node: NodeId) {
+    pub(super) fn mark_possible_data_loss(&mut self, node: NodeId) {
         self.in_sync.retain(|listed_node| *listed_node != node);
         self.eligible.retain(|listed_node| *listed_node != node);
         insert_sorted(&mut self.doubted, node);

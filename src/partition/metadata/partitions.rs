@@ -237,7 +237,7 @@ impl Metadata {
             partition.make_sole_leader(node);
             // The new leader may lack records of the eligible replicas. Their logs diverge, so they lose eligibility.
             for eligible_node in partition.eligible.clone() {
-                partition.mark_doubted(eligible_node);
+                partition.mark_possible_data_loss(eligible_node);
             }
             partition.is_recovering = true;
         });

@@ -15,8 +15,7 @@
 use core::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-// `place` is only a bit mixer, MurmurHash3's finalizer.
-use super::super::hash::{self, place as scramble};
+use super::super::hash;
 use super::quota::Quotas;
 use super::table::{NO_NODE, PlacementTable, Row, fixed_point_ratio};
 use crate::base::primitives::to_usize;
@@ -146,7 +145,7 @@ fn movable_slots_of(table: &PlacementTable<'_>, nodes: &[u32]) -> Vec<BinaryHeap
                 }
                 Some(_) | None => 1,
             };
-            let tie_breaker = Reverse(scramble(row.partition_hash));
+            let tie_breaker = Reverse(hash::fmix64(row.partition_hash));
             node_slots.push(MovableSlot { rank_in_topic, tie_breaker, slot: Reverse(slot), row_index });
         }
     }
@@ -179,7 +178,7 @@ impl Candidate {
         let ratio = fixed_point_ratio(deficit, quotas.quota[to_usize(node)]);
         let relative_deficit = u64::try_from(ratio).expect("at most one");
         // The hash changes with each replica that the node gets, so ties do not always go to the same node.
-        let tie_breaker = hash::score(table.node(node).hash, scramble(deficit));
+        let tie_breaker = hash::score(table.node(node).hash, hash::fmix64(deficit));
         Candidate { relative_deficit, tie_breaker, node }
     }
 }

@@ -14,9 +14,9 @@ pub(super) struct Usage {
     /// The part of `accepted_bytes` that is durable.
     pub(super) written_bytes: u64,
     /// The part of `accepted_bytes` that replicas outside of the ISR have copied.
-    pub(super) copied_bytes: u64,
+    pub(super) catch_up_bytes: u64,
     /// No further records are accepted from here on. `None` if the store does not measure its space.
-    pub(super) limit: Option<u64>,
+    pub(super) accepted_bytes_max: Option<u64>,
 }
 
 impl Usage {
@@ -24,11 +24,11 @@ impl Usage {
         let bytes = to_u64(record_bytes) + BATCH_DISK_OVERHEAD_BYTES;
         self.accepted_bytes += bytes;
         if is_catching_up {
-            self.copied_bytes += bytes;
+            self.catch_up_bytes += bytes;
         }
     }
 
     pub(super) fn is_at_byte_limit(&self) -> bool {
-        self.limit.is_some_and(|limit| self.accepted_bytes >= limit)
+        self.accepted_bytes_max.is_some_and(|limit| self.accepted_bytes >= limit)
     }
 }

@@ -35,13 +35,13 @@ impl Replicas {
 
     /// Returns the total bytes that replicas have fetched to catch up with their ISRs, since this process started.
     pub(crate) fn total_catch_up_bytes(&self) -> u64 {
-        self.usage.copied_bytes
+        self.usage.catch_up_bytes
     }
 
     /// Limits [`total_written_bytes`](Replicas::total_written_bytes): records are rejected once those already accepted reach the limit.
     /// `None` removes the limit.
     pub(crate) fn limit_total_written_bytes(&mut self, written_bytes_max: Option<u64>) {
-        self.usage.limit = written_bytes_max;
+        self.usage.accepted_bytes_max = written_bytes_max;
         self.resume_postponed_fetches();
     }
 

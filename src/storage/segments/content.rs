@@ -1,12 +1,12 @@
 //! A segment in memory, and the records that are valid in it.
 //!
-//! A record has a fixed-size *header* and a body. The body consists of the *head*, which is an encoded [`Record`], and the
-//! *payloads* of partition batches. The head ends with the *seal*, which is a checksum of the head alone (see [`logs`]). Records
+//! A record has a fixed-size *header* and a body. The body consists of the *descriptor*, which is an encoded [`Record`], and the
+//! *payloads* of partition batches. The descriptor ends with the *seal*, which is a checksum of the descriptor alone (see [`logs`]). Records
 //! of earlier versions have no seal.
 //!
 //! A single flipped bit in a payload is corrected. The CRC of the record locates it, and the payload's own checksum confirms
 //! the result. A damaged header, of the segment or of a record, is rebuilt from the records around it, if a checksum confirms the
-//! result. The head is never corrected.
+//! result. The descriptor is never corrected.
 
 use std::io;
 
@@ -68,8 +68,7 @@ impl ChainLink {
 /// A decoded record.
 pub(super) struct DecodedRecord {
     pub(super) header: RecordHeader,
-    /// The decoded head.
-    pub(super) record: Record<'static>,
+    pub(super) descriptor: Record<'static>,
     /// Number of the segment that contains the record.
     segment_number: u64,
     /// Offset of the record's first payload in that segment.
@@ -78,14 +77,14 @@ pub(super) struct DecodedRecord {
     pub(super) payload_bytes: u64,
     /// Offsets of the damaged payloads in the segment, in ascending order.
     pub(super) damaged_payload_offsets: Vec<u64>,
-    /// Whether the head is known to be intact, from the checksum of the whole record or from its seal.
-    pub(super) is_head_verified: bool,
+    /// Whether the descriptor is known to be intact, from the checksum of the whole record or from its seal.
+    pub(super) is_descriptor_verified: bool,
 }
 
 impl DecodedRecord {
     /// Returns its changes of partition logs.
     pub(super) fn changes(&self) -> impl Iterator<Item = LocatedChange<'_>> {
-        logs::locate_payloads(self.record.log_changes(), self.segment_number, self.payloads_offset)
+        logs::locate_payloads(self.descriptor.log_changes(), self.segment_number, self.payloads_offset)
     }
 
     /// Returns whether a batch of this record has no usable payload: it is damaged, or the batch is an empty placeholder.
@@ -218,10 +217,10 @@ impl LoadedSegment {
         let after_header = &bytes[RECORD_HEADER_BYTES..];
         let links = self.possible_links(offset, damaged_header)?;
 
-        // The stored length may be damaged, so the length of the body is computed from its head.
-        let (record, head_bytes): (Record<'_>, usize) = codec::decode_prefix(after_header).ok()?;
-        let payload_bytes = to_usize(logs::payload_bytes(record.log_changes()));
-        let body_bytes = head_bytes.checked_add(payload_bytes)?;
+        // The stored length may be damaged, so the length of the body is computed from its descriptor.
+        let (descriptor, descriptor_bytes): (Record<'_>, usize) = codec::decode_prefix(after_header).ok()?;
+        let payload_bytes = to_usize(logs::payload_bytes(descriptor.log_changes()));
+        let body_bytes = descriptor_bytes.checked_add(payload_bytes)?;
         let body = after_header.get(..body_bytes)?;
 
         // Each possible link yields a candidate header, which the next header or the damaged one must confirm.
@@ -297,11 +296,11 @@ impl LoadedSegment {
 
     /// Decodes the invalid record at `offset`, if a damaged payload explains why it is invalid.
     ///
-    /// With a seal, the seal must be valid. Without one, no checksum confirms the head, and the record is accepted, unverified,
-    /// only if it is unlikely that one damaged range covers both the head and the first payload:
+    /// With a seal, the seal must be valid. Without one, no checksum confirms the descriptor, and the record is accepted, unverified,
+    /// only if it is unlikely that one damaged range covers both the descriptor and the first payload:
     ///
     /// - The first payload is intact.
-    /// - Or the head ends with the length field of a batch, and the record has decoded with that length. High watermarks may
+    /// - Or the descriptor ends with the length field of a batch, and the record has decoded with that length. High watermarks may
     ///   follow that field and be damaged unnoticed, so the caller must not use them.
     pub(super) fn decode_invalid_record(&self, offset: u64) -> Option<DecodedRecord> {
         let header = self.intact_record_header(offset)?;
@@ -313,9 +312,10 @@ impl LoadedSegment {
                 damaged_payload_offsets.push(payload.offset);
             }
         }
-        if logs::has_seal(decoded.record.log_changes()) {
-            let head = &self.bytes[to_usize(offset) + RECORD_HEADER_BYTES..to_usize(decoded.payloads_offset)];
-            if !logs::has_valid_seal(head, header.serial) {
+        if logs::has_seal(decoded.descriptor.log_changes()) {
+            let encoded_descriptor =
+                &self.bytes[to_usize(offset) + RECORD_HEADER_BYTES..to_usize(decoded.payloads_offset)];
+            if !logs::has_valid_seal(encoded_descriptor, header.serial) {
                 return None;
             }
             return Some(DecodedRecord { damaged_payload_offsets, ..decoded });
@@ -327,12 +327,16 @@ impl LoadedSegment {
         let last_change = changes_without_watermarks.last()?;
         let ends_with_batch_length = last_change.batch().is_some();
         let Some(&first_damaged_offset) = damaged_payload_offsets.first() else {
-            // All payloads are intact, so the damage is in the head.
+            // All payloads are intact, so the damage is in the descriptor.
             return None;
         };
         let is_first_payload_intact = first_damaged_offset > decoded.payloads_offset;
         let is_plausible = is_first_payload_intact || ends_with_batch_length;
-        is_plausible.then_some(DecodedRecord { damaged_payload_offsets, is_head_verified: false, ..decoded })
+        is_plausible.then_some(DecodedRecord {
+            damaged_payload_offsets,
+            is_descriptor_verified: false,
+            ..decoded
+        })
     }
 
     /// Decodes the record at `offset` if it is valid, or if only its payloads may be damaged.
@@ -352,24 +356,25 @@ impl LoadedSegment {
         offset: u64,
         header: RecordHeader,
     ) -> Result<DecodedRecord, SegmentError> {
-        let (record, head_bytes): (Record<'_>, usize) = codec::decode_prefix(self.body(offset, header))
-            .map_err(|error| SegmentError::Damaged(error.to_string()))?;
-        let payload_bytes = to_u64(header.body_length - head_bytes);
-        if payload_bytes != logs::payload_bytes(record.log_changes()) {
+        let (descriptor, descriptor_bytes): (Record<'_>, usize) =
+            codec::decode_prefix(self.body(offset, header))
+                .map_err(|error| SegmentError::Damaged(error.to_string()))?;
+        let payload_bytes = to_u64(header.body_length - descriptor_bytes);
+        if payload_bytes != logs::payload_bytes(descriptor.log_changes()) {
             let reason =
                 format!("a record has {payload_bytes} bytes of payload, which is not the expected length");
             return Err(SegmentError::Damaged(reason));
         }
         let segment_number = self.segment_header.number;
-        let payloads_offset = offset + to_u64(RECORD_HEADER_BYTES + head_bytes);
+        let payloads_offset = offset + to_u64(RECORD_HEADER_BYTES + descriptor_bytes);
         Ok(DecodedRecord {
             header,
-            record,
+            descriptor,
             segment_number,
             payloads_offset,
             payload_bytes,
             damaged_payload_offsets: Vec::new(),
-            is_head_verified: true,
+            is_descriptor_verified: true,
         })
     }
 
@@ -404,10 +409,10 @@ impl LoadedSegment {
         true
     }
 
-    /// Passes each record before `end_offset` whose head is verified to `visit`, with the bytes of the segment.
+    /// Passes each record before `end_offset` whose descriptor is verified to `visit`, with the bytes of the segment.
     ///
     /// Returns the first offset before `end_offset` that no such record covers, if there is one.
-    pub(super) fn scan(
+    pub(super) fn visit_verified_records(
         &mut self,
         end_offset: u64,
         mut visit: impl FnMut(DecodedRecord, &[u8]),
@@ -416,7 +421,7 @@ impl LoadedSegment {
         let mut first_hole_offset = None;
         while offset < end_offset {
             if let Some(decoded) = self.decode_allowing_damaged_payloads(offset)
-                && decoded.is_head_verified
+                && decoded.is_descriptor_verified
             {
                 offset += padded_record_bytes(decoded.header.body_length);
                 visit(decoded, &self.bytes);

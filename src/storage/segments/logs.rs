@@ -2,14 +2,14 @@
 //!
 //! A *record* of a segment is a unit of storage, unlike the records of a partition. It contains batches of any partitions, next to
 //! the Raft entries. An in-memory [index](super::index) maps each part of a partition's log to its segment. The producers' data, the
-//! *payloads*, come last in a record, so that each can be read on its own. The rest of the record's body is its *head*, which ends
+//! *payloads*, come last in a record, so that each can be read on its own. The rest of the record's body is its *descriptor*, which ends
 //! with the seal:
 //!
 //! ```text
 //!   record:  header │ state of Raft, entries, headers of batches │ seal │ payload │ payload │ …
 //! ```
 //!
-//! The checksum in the header covers the payloads too. The *seal* is a second checksum, of the head alone, so that a damaged
+//! The checksum in the header covers the payloads too. The *seal* is a second checksum, of the descriptor alone, so that a damaged
 //! payload costs only its own batch. It is encoded as the high watermark of a partition that cannot exist, which versions
 //! without seals ignore.
 //!
@@ -196,15 +196,15 @@ impl LogWrites {
     }
 }
 
-/// Fills in the seal at the end of a record's `head`. The seal also covers the record's serial number.
-pub(super) fn write_seal(head: &mut [u8], serial: u64) {
-    let (covered_bytes, seal) = head.split_at_mut(head.len() - SEAL_BYTES);
+/// Fills in the seal at the end of a record's `descriptor`. The seal also covers the record's serial number.
+pub(super) fn write_seal(descriptor: &mut [u8], serial: u64) {
+    let (covered_bytes, seal) = descriptor.split_at_mut(descriptor.len() - SEAL_BYTES);
     seal.copy_from_slice(&encode_seal(covered_bytes, serial));
 }
 
-/// Returns whether `head` ends with a valid seal.
-pub(super) fn has_valid_seal(head: &[u8], serial: u64) -> bool {
-    let Some((covered_bytes, seal)) = head.split_last_chunk::<SEAL_BYTES>() else { return false };
+/// Returns whether `descriptor` ends with a valid seal.
+pub(super) fn has_valid_seal(descriptor: &[u8], serial: u64) -> bool {
+    let Some((covered_bytes, seal)) = descriptor.split_last_chunk::<SEAL_BYTES>() else { return false };
     encode_seal(covered_bytes, serial).as_slice() == seal.as_slice()
 }
 

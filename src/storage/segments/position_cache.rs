@@ -204,7 +204,7 @@ pub(super) fn scan_segment(
 /// *hole*, and yields no batches.
 pub(super) fn scan_batch_positions(mut loaded_segment: LoadedSegment, records_end: u64) -> BatchPositions {
     let mut positions = BatchPositions::default();
-    let first_hole = loaded_segment.scan(records_end, |decoded, file_bytes| {
+    let first_hole = loaded_segment.visit_verified_records(records_end, |decoded, file_bytes| {
         positions.has_damage |= !decoded.damaged_payload_offsets.is_empty();
         for change in decoded.changes() {
             let Some((partition, entry)) = change.batch() else { continue };

@@ -340,8 +340,8 @@ impl LogReader<'_> {
             let Some(decoded) = content.decode_allowing_damaged_payloads(offset) else {
                 return Ok(EntryScan::Incomplete { offset });
             };
-            match decoded.record {
-                Record::Batch(write_batch) if decoded.is_head_verified => {
+            match decoded.descriptor {
+                Record::Batch(write_batch) if decoded.is_descriptor_verified => {
                     apply_to_raft_entries(entries, write_batch)
                 }
                 // The changes of an unconfirmed record may be wrong, and the later ones build on them.

@@ -5,8 +5,8 @@
 //!
 //! # Damaged payloads
 //!
-//! The [seal](super::logs) of a record is a checksum of its *head*, which omits the payloads. If a payload is damaged, the seal
-//! *confirms* the head. The damaged batch stays in its log, and reading it fails until a repair has replaced it.
+//! The [seal](super::logs) of a record is a checksum of its *descriptor*, which omits the payloads. If a payload is damaged, the seal
+//! *confirms* the descriptor. The damaged batch stays in its log, and reading it fails until a repair has replaced it.
 //!
 //! Records of earlier versions have no seal. If such a record is damaged, it is *unconfirmed*, and the Raft state in it is never
 //! used. The replay continues only if the record has no Raft state, or if valid data supersedes that state: a later hard state,
@@ -154,13 +154,13 @@ impl Replay {
             let offset = end_offset;
             last_record_offset = Some(offset);
             end_offset += padded_record_bytes(header.body_length);
-            if !decoded.is_head_verified {
+            if !decoded.is_descriptor_verified {
                 self.first_unconfirmed_record
                     .get_or_insert(RecordLocation { segment: segment.segment_header.number, offset });
                 self.apply_unconfirmed(&decoded, &mut skipped)?;
                 continue;
             }
-            match &decoded.record {
+            match &decoded.descriptor {
                 Record::State(_) => state_record_end = end_offset,
                 // Only the very first record of a log needs no state record before it.
                 Record::Batch(_) if !self.knows_last_record() && header.serial > FIRST_SERIAL => {
@@ -269,7 +269,7 @@ impl Replay {
                 }
             }
         }
-        if let Record::Batch(write_batch) = &decoded.record {
+        if let Record::Batch(write_batch) = &decoded.descriptor {
             skipped.has_hard_state |= write_batch.hard_state.is_some();
             skipped.has_entries |= write_batch.changes_entries();
             skipped.has_other_state |=
@@ -322,7 +322,7 @@ impl Replay {
             }
         }
         self.payload_bytes_since_snapshot += decoded.payload_bytes;
-        match decoded.record {
+        match decoded.descriptor {
             Record::State(state) => {
                 if !self.knows_last_record() {
                     // The records before this one are gone, so the snapshot must cover their entries.

@@ -94,7 +94,9 @@ impl<F: Folder> Salvage<F> {
                 owner_hash,
             ) {
                 Ok(mut segment) => {
-                    segment.scan(segment.length(), |decoded, _file_bytes| salvage.apply_record(decoded));
+                    segment.visit_verified_records(segment.length(), |decoded, _file_bytes| {
+                        salvage.apply_record(decoded)
+                    });
                     has_valid_record |= salvage.last_serial.is_some();
                     for correction in &segment.corrections {
                         let location = ByteLocation { segment: segment_number, offset: correction.offset };
@@ -156,7 +158,7 @@ impl<F: Folder> Salvage<F> {
             let is_payload_lost = change.batch().is_some_and(|(_, batch)| decoded.lacks_payload_of(batch));
             self.apply_log_change(change, is_payload_lost);
         }
-        match decoded.record {
+        match decoded.descriptor {
             Record::State(state) => {
                 // The state record has the true bounds, which lost records may have changed.
                 for bounds in &state.logs {

@@ -152,15 +152,16 @@ impl SegmentLog {
             }
         };
         let mut positions = BatchPositions::default();
-        let first_damage_offset = loaded_segment.scan(segment.end, |decoded_record, file_bytes| {
-            positions.has_damage |= !decoded_record.damaged_payload_offsets.is_empty();
-            for change in decoded_record.changes() {
-                if let Some((partition, entry)) = change.batch() {
-                    let payload = file_bytes.get(entry.records.byte_range()).unwrap_or_default();
-                    positions.add_batch(partition, entry, payload);
+        let first_damage_offset =
+            loaded_segment.visit_verified_records(segment.end, |decoded_record, file_bytes| {
+                positions.has_damage |= !decoded_record.damaged_payload_offsets.is_empty();
+                for change in decoded_record.changes() {
+                    if let Some((partition, entry)) = change.batch() {
+                        let payload = file_bytes.get(entry.records.byte_range()).unwrap_or_default();
+                        positions.add_batch(partition, entry, payload);
+                    }
                 }
-            }
-        });
+            });
         positions.corrections = loaded_segment.corrections;
         let damage = first_damage_offset.map(|offset| StorageError::Damaged {
             place: directory,

@@ -24,8 +24,8 @@ use super::error::DatabaseError;
 use super::handle::DatabaseHandle;
 use super::import::ImportPhase;
 use super::journal::{
-    self, FROM_BACKUP, Header, Phase, Record, Revision, UNKNOWN_TIME, decode_checksummed, encode_checksummed,
-    len_u64,
+    self, CommitRecord, FROM_BACKUP, Header, Phase, Revision, UNKNOWN_TIME, decode_checksummed,
+    encode_checksummed, len_u64,
 };
 use super::messages::{FileChunk, Rows};
 use super::readers::{DatabaseReader, Reader};
@@ -46,7 +46,7 @@ enum Part {
     /// Revision of the rows.
     Head(Revision),
     /// A record of the journal.
-    Record(Record),
+    Record(CommitRecord),
     Rows {
         rows: Rows,
         is_last: bool,
@@ -158,14 +158,14 @@ impl Archive {
         })
     }
 
-    fn read_next_record(&mut self) -> DatabaseResult<Record> {
+    fn read_next_record(&mut self) -> DatabaseResult<CommitRecord> {
         let record = self.record_after(self.cursor_call_count)?.ok_or(CORRUPT_JOURNAL_MESSAGE)?;
         self.cursor_call_count = record.end.call_count;
         Ok(record)
     }
 
     /// Returns the record with the call that follows `call_count` calls, or `None` if that record is missing or corrupt.
-    fn record_after(&self, call_count: u64) -> DatabaseResult<Option<Record>> {
+    fn record_after(&self, call_count: u64) -> DatabaseResult<Option<CommitRecord>> {
         let view = self.reader.view()?;
         journal::record_after(&view, call_count)
     }

@@ -19,7 +19,7 @@ use super::error::DatabaseError;
 use super::import::{AnyDatabase, ImportPhase, Importer, STATE_IN_MEMORY_ERROR};
 use super::incoming::IncomingTransfer;
 use super::journal::{
-    self, ANCHOR_RECORD, Anchor, Call, CallKind, FORMAT_VERSION, HEADER_RECORD, Header, Phase, Record,
+    self, ANCHOR_RECORD, Anchor, Call, CallKind, CommitRecord, FORMAT_VERSION, HEADER_RECORD, Header, Phase,
     Revision, StateGap, UNKNOWN_TIME, decode_checksummed, encode_checksummed, len_u64,
 };
 use super::position::ReplayPosition;
@@ -392,7 +392,7 @@ impl Engine {
         // Some storage engines reuse the pages of a view only after a sync.
         let sync = if has_revoked_readers { SyncMode::Force } else { sync };
         let mut changes = self.trim_journal()?;
-        let record = encode_checksummed(&Record { start, end: self.header.head, calls });
+        let record = encode_checksummed(&CommitRecord { start, end: self.header.head, calls });
         let record_bytes = len_u64(&record);
         self.header.journal_bytes += record_bytes;
         // Until the rows are measured again, assume that they grow as much as the journal.
@@ -484,7 +484,7 @@ impl Engine {
                 break;
             }
             // A restart replays the records after the durable snapshot. A corrupt record is useless, so it is deleted.
-            let is_after_snapshot = decode_checksummed::<Record>(&encoded_record)
+            let is_after_snapshot = decode_checksummed::<CommitRecord>(&encoded_record)
                 .is_some_and(|record| record.end.index > self.durable_snapshot_index);
             if is_after_snapshot {
                 break;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::Stored;
 use super::engine::Engine;
-use super::journal::{HEADER_RECORD, Header, Phase, Record, decode_checksummed, len_u64};
+use super::journal::{CommitRecord, HEADER_RECORD, Header, Phase, decode_checksummed, len_u64};
 use super::transaction::SyncMode;
 use crate::application::state_machine::context::Context;
 use crate::base::id::LogIndex;
@@ -76,7 +76,7 @@ impl Stored {
             if record_number >= head_call_count {
                 break;
             }
-            let record: Record = decode_checksummed(&encoded_record)?;
+            let record: CommitRecord = decode_checksummed(&encoded_record)?;
             if record.end.index > engine.durable_snapshot_index {
                 break;
             }

@@ -66,7 +66,7 @@ impl Revision {
         let kind_tag = match &call.kind {
             CallKind::Command(_) => 0,
             CallKind::SessionEnd(session) => session.value(),
-            CallKind::Raise => u64::MAX,
+            CallKind::VersionRaised => u64::MAX,
             CallKind::Timer => u64::MAX - 1,
             CallKind::Recovery => u64::MAX - 2,
         };
@@ -98,7 +98,7 @@ pub(super) enum CallKind {
     /// The session with this ID ends.
     SessionEnd(LogIndex),
     /// A new version of the state machine becomes active.
-    Raise,
+    VersionRaised,
     /// A deadline of the state machine is reached.
     Timer,
     /// An operator has recovered the cluster.
@@ -120,7 +120,7 @@ impl Call {
                 Ok(())
             }
             CallKind::SessionEnd(session) => database.session_ended(&context, *session),
-            CallKind::Raise => database.raised(&context),
+            CallKind::VersionRaised => database.raised(&context),
             CallKind::Timer => database.deadline_reached(&context),
             CallKind::Recovery => database.recovered(&context),
         }
@@ -205,7 +205,7 @@ pub enum StateGap {
 
 /// The calls of one commit.
 #[derive(Debug, Deserialize, Serialize)]
-pub(super) struct Record {
+pub(super) struct CommitRecord {
     /// Revision before the first call.
     pub(super) start: Revision,
     /// Revision after the last call.
@@ -253,11 +253,11 @@ pub(super) fn decode_checksummed_in_format<T: DeserializeOwned>(format: u8, byte
 }
 
 /// Reads the record that contains the call with the number `call_count + 1`. Returns `None` if it is missing or corrupt.
-pub(super) fn record_after(view: &OpenView, call_count: u64) -> DatabaseResult<Option<Record>> {
+pub(super) fn record_after(view: &OpenView, call_count: u64) -> DatabaseResult<Option<CommitRecord>> {
     let next_call_number = call_count.saturating_add(1);
     // This reads the first record whose number is at least `next_call_number`.
     let Some((_record_number, bytes)) = view.journal(next_call_number)? else { return Ok(None) };
-    let Some(record) = decode_checksummed::<Record>(&bytes) else { return Ok(None) };
+    let Some(record) = decode_checksummed::<CommitRecord>(&bytes) else { return Ok(None) };
     let has_next_call = (record.start.call_count..record.end.call_count).contains(&call_count);
     Ok(has_next_call.then_some(record))
 }
@@ -292,7 +292,8 @@ pub(super) fn calls_after(
     if revision.call_count >= header.head.call_count {
         return Ok(if revision == header.head { Some(Vec::new()) } else { None });
     }
-    let Some(Record { start: record_start, mut calls, .. }) = record_after(view, revision.call_count)? else {
+    let Some(CommitRecord { start: record_start, mut calls, .. }) = record_after(view, revision.call_count)?
+    else {
         return Ok(None);
     };
     // Hash the record's calls up to `revision`, to check that the journal has the same history.

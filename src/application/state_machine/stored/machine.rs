@@ -44,7 +44,7 @@ impl StateMachine for Stored {
     }
 
     fn raised(&mut self, context: &Context) {
-        self.execute_ignoring_result(context, CallKind::Raise);
+        self.execute_ignoring_result(context, CallKind::VersionRaised);
     }
 
     fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
@@ -232,7 +232,7 @@ fn execute_in_memory(call: &Call, machine: &mut dyn StateMachine) -> DatabaseRes
     match &call.kind {
         CallKind::Command(command) => return Ok(machine.try_apply(&context, command)?),
         CallKind::SessionEnd(session) => machine.session_ended(&context, *session),
-        CallKind::Raise => machine.raised(&context),
+        CallKind::VersionRaised => machine.raised(&context),
         CallKind::Timer => machine.deadline_reached(&context),
         CallKind::Recovery => machine.recovered(&context),
     }

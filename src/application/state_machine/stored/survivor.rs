@@ -117,9 +117,9 @@ impl DatabaseHandle {
             engine.replay_position.jump_to(rows_revision);
             // A `Raise` call upgrades the rows. If an interrupted start has made that call already, it is replayed.
             let is_upgrade_journaled =
-                engine.next_journaled_call()?.is_some_and(|call| call.kind == CallKind::Raise);
+                engine.next_journaled_call()?.is_some_and(|call| call.kind == CallKind::VersionRaised);
             if is_upgrade_journaled || engine.head_version() < context.version {
-                engine.execute_or_replay(Call::new(context, CallKind::Raise))?;
+                engine.execute_or_replay(Call::new(context, CallKind::VersionRaised))?;
             }
             Ok(Some(rows_revision.index))
         })

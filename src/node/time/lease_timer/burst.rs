@@ -37,17 +37,17 @@ pub(super) struct Burst {
 impl Burst {
     /// Plans the next burst, for a timer that the leader found due at `due_since`.
     ///
-    /// `previous_burst` is `Some` if the last burst was too short to fire all timers that were due at its timestamp.
+    /// `insufficient_burst` is `Some` if the last burst was too short to fire all timers that were due at its timestamp.
     pub(super) fn plan(
-        previous_burst: Option<Burst>,
+        insufficient_burst: Option<Burst>,
         cx: &Context,
         throttle: &Throttle,
         due_since: Instant,
     ) -> Burst {
         // The leader looks for due timers as soon as it has applied a burst.
         let previous_ended_at = due_since;
-        let wanted_count = match previous_burst {
-            Some(previous_burst) => previous_burst.next_entry_count(previous_ended_at),
+        let wanted_count = match insufficient_burst {
+            Some(insufficient_burst) => insufficient_burst.next_entry_count(previous_ended_at),
             None => 1,
         };
         // The first entry is always appended, and each further one only if the database has space for it.

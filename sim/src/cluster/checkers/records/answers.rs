@@ -101,7 +101,7 @@ impl Records {
                 continue;
             }
             // After an unclean election, a replica has no checked state until it is in sync again.
-            let had_unclean_election = self.baseline_epochs.contains_key(&id);
+            let had_unclean_election = self.unclean_election_epochs.contains_key(&id);
             if had_unclean_election && !self.checked_states.contains_key(&(node, id)) {
                 continue;
             }
@@ -137,9 +137,10 @@ impl Records {
             }
             let Some(partition) = metadata.partition(id) else { continue };
             let Err(mismatch) = self.check_response(UNKNOWN_NODE, &response) else { continue };
-            let may_predate_unclean_election = self.baseline_epochs.get(&id).is_some_and(|election_epoch| {
-                self.end_if_written_before(id, &response, *election_epoch).is_some()
-            });
+            let may_predate_unclean_election =
+                self.unclean_election_epochs.get(&id).is_some_and(|election_epoch| {
+                    self.end_if_written_before(id, &response, *election_epoch).is_some()
+                });
             if may_predate_unclean_election {
                 continue;
             }

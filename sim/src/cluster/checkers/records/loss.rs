@@ -16,9 +16,12 @@ impl Records {
         let is_uncleanly_elected = replica.view().partition.is_recovering;
         if let Some(leader_epoch) = replica.leads()
             && is_uncleanly_elected
-            && self.baseline_epochs.get(&id).is_none_or(|baseline_epoch| *baseline_epoch < leader_epoch)
+            && self
+                .unclean_election_epochs
+                .get(&id)
+                .is_none_or(|election_epoch| *election_epoch < leader_epoch)
         {
-            self.baseline_epochs.insert(id, leader_epoch);
+            self.unclean_election_epochs.insert(id, leader_epoch);
             self.move_baseline(node, id, replica);
         }
     }
@@ -26,10 +29,10 @@ impl Records {
     /// Returns whether a replica must agree with the baseline. After an unclean election, a replica is exempt until it knows
     /// of the election and is in sync again.
     pub(super) fn must_match_baseline(&self, node: u64, id: PartitionId, replica: &Replica) -> bool {
-        let Some(baseline_epoch) = self.baseline_epochs.get(&id) else { return true };
+        let Some(election_epoch) = self.unclean_election_epochs.get(&id) else { return true };
         let partition = &replica.view().partition;
         let is_in_sync = partition.in_sync.iter().any(|member| member.value() == node);
-        *baseline_epoch <= partition.leader_epoch && is_in_sync
+        *election_epoch <= partition.leader_epoch && is_in_sync
     }
 
     /// Discards the committed records that the winner of an unclean election lacks.
@@ -100,7 +103,7 @@ impl Records {
         self.logs = SortedMap::from([(survivor, survivor_logs.clone().without_tombstones())]);
         self.sent_watermarks.clear();
         self.undo_unclean_elections(survivor_logs);
-        self.baseline_epochs.clear();
+        self.unclean_election_epochs.clear();
         // The survivor may have missed acknowledged deletions, so its logs may start as early as offset 0.
         for start_bounds in self.start_bounds.values_mut() {
             start_bounds.acknowledged_start = Offset::default();

@@ -108,7 +108,7 @@ pub struct Records {
     /// Partitions of which the metadata has reported a possible loss.
     unclean_partitions: BTreeSet<PartitionId>,
     /// Leader epoch of the last unclean election of each partition, once its winner has led.
-    baseline_epochs: SortedMap<PartitionId, LeaderEpoch>,
+    unclean_election_epochs: SortedMap<PartitionId, LeaderEpoch>,
     /// What was committed and deleted before each unclean election. A backup or a stale replica can bring it back.
     superseded_baselines: Vec<SupersededBaseline>,
     /// Whether a node of an earlier release takes part. Such a node does not expose whether it has won an unclean election.

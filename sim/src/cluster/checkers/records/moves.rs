@@ -17,7 +17,7 @@ impl Records {
             let Some(partition) = newest_metadata.partition(*id) else { continue };
             // The winner of an unclean election may move the baseline before that election is in `newest_metadata`.
             let predates_baseline =
-                self.baseline_epochs.get(id).is_some_and(|epoch| partition.leader_epoch < *epoch);
+                self.unclean_election_epochs.get(id).is_some_and(|epoch| partition.leader_epoch < *epoch);
             let is_unclean_election_in_progress = partition.is_recovering || predates_baseline;
             if is_unclean_election_in_progress {
                 continue;

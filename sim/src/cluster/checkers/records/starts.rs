@@ -24,8 +24,10 @@ impl Records {
         let start = replica.log().start;
         let deleted_before = self.deleted_before.entry(id).or_default();
         *deleted_before = start.max(*deleted_before);
-        let predates_unclean_election =
-            self.baseline_epochs.get(&id).is_some_and(|election_epoch| leader_epoch < *election_epoch);
+        let predates_unclean_election = self
+            .unclean_election_epochs
+            .get(&id)
+            .is_some_and(|election_epoch| leader_epoch < *election_epoch);
         if !predates_unclean_election {
             let start_bounds = self.start_bounds.entry(id).or_default();
             start_bounds.highest_leader_start = start.max(start_bounds.highest_leader_start);
