@@ -56,7 +56,7 @@ pub trait Disk {
 
     /// Starts writing a short batch, during which the node will probably have nothing else to do.
     ///
-    /// This is a hint that the disk may save the handover to another thread. The contract is that of
+    /// The disk may then write on the calling thread, and avoid a switch to another one. The contract is that of
     /// [`submit`](Disk::submit), which the default implementation calls.
     fn submit_while_idle(&mut self, batch: WriteBatch) {
         self.submit(batch);

@@ -152,6 +152,7 @@ fn describe_exceeded_limit(limit: u64) -> String {
     const REQUEST_BYTES_MAX: u64 = 4 * 1024 * 1024 + 64 * 1024;
     /// The bytes that a client reserves for the fields of a request besides the command.
     const REQUEST_OVERHEAD_BYTES: u64 = 1024;
+    // The error does not say who rejected the command, but only a client has one of these two limits.
     let is_client_limit = limit == REQUEST_BYTES_MAX || limit == REQUEST_BYTES_MAX - REQUEST_OVERHEAD_BYTES;
     if is_client_limit {
         let default_limit = crate::node::Limits::default().command_bytes_max;

@@ -10,7 +10,7 @@ use crate::base::id::{NodeId, PartitionId};
 pub struct MoveList {
     /// The first 100 moves. Those in progress come first.
     pub moves: Vec<Move>,
-    /// Number of moves that are not listed. It counts only those that the controller is working on, a few thousand at most.
+    /// Number of further moves that the controller is working on, a few thousand at most. Moves that wait for it are not counted.
     pub omitted: usize,
 }
 
@@ -46,7 +46,7 @@ pub enum MoveReason {
     /// It has more replicas than its replication factor.
     #[error("too many replicas")]
     TooManyReplicas,
-    /// It has more replicas in one rack than it has to.
+    /// Its replicas could be spread more evenly over the racks.
     #[error("too few racks")]
     TooFewRacks,
     /// An operator's plan or command moves it.

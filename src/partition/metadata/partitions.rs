@@ -107,6 +107,7 @@ impl Metadata {
     /// * [`Refusal::PartitionUnknown`] or [`Refusal::PartitionEpochStale`] if the command does not match the partition.
     ///   This can also mean that the log has commands that this metadata has not applied yet.
     /// * [`Refusal::TooManyPartitions`] if the cluster would exceed [`PARTITIONS_ACCEPTED`].
+    #[doc(alias = "validate")]
     pub fn judge(&self, command: &Command) -> Result<(), Refusal> {
         let (id, expected_epoch) = match command {
             Command::CreateTopic { assignments, .. } | Command::AddPartitions { assignments, .. } => {
@@ -187,8 +188,9 @@ impl Metadata {
         }
         let in_sync: Vec<NodeId> = proposed_isr.into_iter().collect();
         let completes_recovery = partition.is_recovering && alteration.is_recovered;
-        // `voids_earlier` asks for a new partition epoch in any case, which invalidates the leader's earlier proposals.
-        if partition.in_sync == in_sync && !completes_recovery && !alteration.voids_earlier {
+        // A new partition epoch invalidates the leader's earlier proposals.
+        let forces_new_epoch = alteration.voids_earlier;
+        if partition.in_sync == in_sync && !completes_recovery && !forces_new_epoch {
             return Ok(Outcome::Same);
         }
         self.change_partition(id, Why::Altered, |partition| {

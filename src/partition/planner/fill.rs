@@ -1,4 +1,4 @@
-//! Direct moves: an empty slot is filled by a node below its quota, or a replica moves to one.
+//! Direct moves: a node below its quota fills an empty slot, or takes a replica from a node above its quota.
 //!
 //! In the [`PlacementTable`], a *row* is a partition, a *slot* is one of its replicas, and a node is a `u32` index.
 //! A node's *quota* is its share of all replicas by weight, and its *deficit* is the number of replicas by which it is below that.
@@ -116,6 +116,7 @@ fn fill_vacancies(
 struct MovableSlot {
     /// Position of its replica among those of the same topic on its node, from 1.
     rank_in_topic: u64,
+    /// Among equal ranks, the lowest hash moves first, and then the lowest slot.
     tie_breaker: Reverse<u64>,
     slot: Reverse<usize>,
     row_index: usize,

@@ -15,7 +15,7 @@ pub(super) struct Usage {
     pub(super) written_bytes: u64,
     /// The part of `accepted_bytes` that replicas outside of the ISR have copied.
     pub(super) catch_up_bytes: u64,
-    /// No further records are accepted from here on. `None` if the store does not measure its space.
+    /// Records are rejected once `accepted_bytes` reaches this. `None` if the store does not measure its space.
     pub(super) accepted_bytes_max: Option<u64>,
 }
 

@@ -1,8 +1,8 @@
 //! A segment in memory, and the records that are valid in it.
 //!
 //! A record has a fixed-size *header* and a body. The body consists of the *descriptor*, which is an encoded [`Record`], and the
-//! *payloads* of partition batches. The descriptor ends with the *seal*, which is a checksum of the descriptor alone (see [`logs`]). Records
-//! of earlier versions have no seal.
+//! *payloads* of partition batches. The descriptor ends with the *seal*, which is a checksum of the descriptor alone (see
+//! [`logs`]). Records of earlier versions have no seal.
 //!
 //! A single flipped bit in a payload is corrected. The CRC of the record locates it, and the payload's own checksum confirms
 //! the result. A damaged header, of the segment or of a record, is rebuilt from the records around it, if a checksum confirms the
@@ -92,6 +92,25 @@ impl DecodedRecord {
         let payload: PayloadLocation = batch.records;
         let is_placeholder = batch.length == 0;
         is_placeholder || self.damaged_payload_offsets.binary_search(&payload.offset).is_ok()
+    }
+
+    /// Guesses whether the damage begins after the descriptor, in a record that has no seal to prove it.
+    ///
+    /// One sign is an intact first payload. Another is a descriptor that ends with the length of a batch, because that length
+    /// still matches the body. High watermarks may follow the length and be damaged unnoticed, so callers must not use them.
+    fn damage_seems_to_spare_descriptor(&self) -> bool {
+        let Some(&first_damaged_offset) = self.damaged_payload_offsets.first() else {
+            // All payloads are intact, so the damage is in the descriptor.
+            return false;
+        };
+        let is_high_watermark =
+            |change: &LocatedChange<'_>| matches!(change, LocatedChange::Changed(_, What::Committed(_)));
+        let Some(last_change) = self.changes().filter(|change| !is_high_watermark(change)).last() else {
+            return false;
+        };
+        let is_first_payload_intact = first_damaged_offset > self.payloads_offset;
+        let ends_with_batch_length = last_change.batch().is_some();
+        is_first_payload_intact || ends_with_batch_length
     }
 }
 
@@ -229,7 +248,8 @@ impl LoadedSegment {
         let is_confirmed = |candidate: &RecordHeader| {
             let is_confirmed_by_next =
                 next_header.is_some_and(|next_header| next_header.previous_checksum == candidate.checksum);
-            // A header that links to a known predecessor cannot be stale data in a recycled file, so its other fields suffice.
+            // If only the checksum differs, the damaged header links to the known predecessor. So it is not stale data in a
+            // recycled file.
             let is_confirmed_by_link = has_predecessor && candidate.differs_only_in_checksum(&damaged_header);
             candidate.shares_checksum_with(&damaged_header) || is_confirmed_by_link || is_confirmed_by_next
         };
@@ -294,14 +314,7 @@ impl LoadedSegment {
         self.segment_header.is_valid_record_header(offset, header).then_some(header)
     }
 
-    /// Decodes the invalid record at `offset`, if a damaged payload explains why it is invalid.
-    ///
-    /// With a seal, the seal must be valid. Without one, no checksum confirms the descriptor, and the record is accepted, unverified,
-    /// only if it is unlikely that one damaged range covers both the descriptor and the first payload:
-    ///
-    /// - The first payload is intact.
-    /// - Or the descriptor ends with the length field of a batch, and the record has decoded with that length. High watermarks may
-    ///   follow that field and be damaged unnoticed, so the caller must not use them.
+    /// Decodes the invalid record at `offset`, if its descriptor is intact and a damaged payload explains why it is invalid.
     pub(super) fn decode_invalid_record(&self, offset: u64) -> Option<DecodedRecord> {
         let header = self.intact_record_header(offset)?;
         let decoded = self.decode_record(offset, header).ok()?;
@@ -312,31 +325,14 @@ impl LoadedSegment {
                 damaged_payload_offsets.push(payload.offset);
             }
         }
-        if logs::has_seal(decoded.descriptor.log_changes()) {
-            let encoded_descriptor =
-                &self.bytes[to_usize(offset) + RECORD_HEADER_BYTES..to_usize(decoded.payloads_offset)];
-            if !logs::has_valid_seal(encoded_descriptor, header.serial) {
-                return None;
-            }
-            return Some(DecodedRecord { damaged_payload_offsets, ..decoded });
+        let decoded = DecodedRecord { damaged_payload_offsets, ..decoded };
+        if !logs::has_seal(decoded.descriptor.log_changes()) {
+            let is_plausible = decoded.damage_seems_to_spare_descriptor();
+            return is_plausible.then_some(DecodedRecord { is_descriptor_verified: false, ..decoded });
         }
-        // `What::Committed` sets the high watermark.
-        let changes_without_watermarks = decoded
-            .changes()
-            .filter(|change| !matches!(change, LocatedChange::Changed(_, What::Committed(_))));
-        let last_change = changes_without_watermarks.last()?;
-        let ends_with_batch_length = last_change.batch().is_some();
-        let Some(&first_damaged_offset) = damaged_payload_offsets.first() else {
-            // All payloads are intact, so the damage is in the descriptor.
-            return None;
-        };
-        let is_first_payload_intact = first_damaged_offset > decoded.payloads_offset;
-        let is_plausible = is_first_payload_intact || ends_with_batch_length;
-        is_plausible.then_some(DecodedRecord {
-            damaged_payload_offsets,
-            is_descriptor_verified: false,
-            ..decoded
-        })
+        let encoded_descriptor =
+            &self.bytes[to_usize(offset) + RECORD_HEADER_BYTES..to_usize(decoded.payloads_offset)];
+        logs::has_valid_seal(encoded_descriptor, header.serial).then_some(decoded)
     }
 
     /// Decodes the record at `offset` if it is valid, or if only its payloads may be damaged.

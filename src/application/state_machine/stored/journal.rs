@@ -31,7 +31,7 @@ pub(super) const FORMAT_VERSION: u8 = 1;
 /// Number of the record that holds the header.
 pub(super) const HEADER_RECORD: u64 = 0;
 /// Number of the record that holds the anchor: the highest that fits into an `i64`. Release 0.1.3 never reads it.
-pub(super) const ANCHOR_RECORD: u64 = i64::MAX.unsigned_abs();
+pub(super) const ANCHOR_RECORD: u64 = (1 << 63) - 1;
 
 /// Stands for the cluster time of rows that have arrived without one.
 pub(super) const UNKNOWN_TIME: Duration = Duration::ZERO;
@@ -169,7 +169,7 @@ pub(super) enum Phase {
     Corrupt,
 }
 
-/// Records that the rows have the same history as some snapshots, although the journal does not connect them.
+/// Proof that the rows have the same history as the listed snapshots, although the journal does not connect them.
 ///
 /// A [forced recovery](super::survivor) may then continue from the rows.
 #[derive(Debug, Deserialize, Serialize)]
@@ -258,7 +258,7 @@ pub(super) fn record_after(view: &OpenView, call_count: u64) -> DatabaseResult<O
     // This reads the first record whose number is at least `next_call_number`.
     let Some((_record_number, bytes)) = view.journal(next_call_number)? else { return Ok(None) };
     let Some(record) = decode_checksummed::<CommitRecord>(&bytes) else { return Ok(None) };
-    let has_next_call = (record.start.call_count..record.end.call_count).contains(&call_count);
+    let has_next_call = record.start.call_count <= call_count && call_count < record.end.call_count;
     Ok(has_next_call.then_some(record))
 }
 

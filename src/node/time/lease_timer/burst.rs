@@ -44,7 +44,7 @@ impl Burst {
         throttle: &Throttle,
         due_since: Instant,
     ) -> Burst {
-        // The leader looks for due timers as soon as it has applied a burst.
+        // If the last burst left timers due, the leader noticed as soon as it had applied it.
         let previous_ended_at = due_since;
         let wanted_count = match insufficient_burst {
             Some(insufficient_burst) => insufficient_burst.next_entry_count(previous_ended_at),

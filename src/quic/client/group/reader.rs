@@ -57,7 +57,8 @@ impl PartitionReader {
             let read_offset = consumer.position().map(RecordPosition::offset);
             let result = {
                 let read = pin!(consumer.next_in(&self.memory_share, fetch_wait));
-                // A read that does not wait for records may have a backlog and wait long for memory, while the lag grows.
+                // With a backlog, the read may wait for memory while the lag grows. A long poll is at the end of the log, so
+                // it has no lag.
                 if fetch_wait.is_zero() { self.track_lag_during(read_offset, read).await } else { read.await }
             };
             // The memory stays reserved until this iteration ends.
@@ -75,7 +76,7 @@ impl PartitionReader {
             let has_records = !records.is_empty();
             let position = match consumer.position() {
                 Some(position) if consumer.is_checked() => position,
-                // The position has not been checked against the leader's log yet, so there is nothing to report.
+                // The leader has not validated the position against its log yet, so there is nothing to report.
                 Some(_) | None => {
                     fetch_wait = VALIDATION_FETCH_WAIT;
                     continue;
@@ -210,8 +211,9 @@ impl PartitionReader {
         );
         let is_out_of_range =
             matches!(failure, ConsumeFailure::Refused(PartitionRequestError::OutOfRange { .. }));
-        let must_stop = (has_diverged && shared.options.settings.stops_at_difference)
-            || (is_out_of_range && shared.options.stops_at_deletion);
+        let stops_at_divergence = shared.options.settings.stops_at_difference;
+        let must_stop =
+            (has_diverged && stops_at_divergence) || (is_out_of_range && shared.options.stops_at_deletion);
         let skipped_discontinuity = if must_stop { None } else { consumer.skip_to_valid() };
         let Some(discontinuity) = skipped_discontinuity else {
             shared.report_failure(GroupFailure::Partition { number: partition_number, failure });
@@ -225,6 +227,7 @@ impl PartitionReader {
             "partition {partition_number} of topic {}: {discontinuity}",
             shared.group_positions.topic
         );
+        // Tells the application that the reader has skipped the discontinuity.
         shared.events.send(GroupEvent::WentOn(partition_number, discontinuity));
         true
     }

@@ -17,10 +17,13 @@ impl Records {
         }
     }
 
-    /// Tracks the log start of a replica that leads, or led at its last check. A leader reports a new start before it writes it.
+    /// Tracks the log start of a replica that leads, or led at its last check.
+    ///
+    /// A leader announces a new start before it is durable, so followers may adopt a start that the leader later loses.
     pub(super) fn track_log_start(&mut self, node: u64, id: PartitionId, replica: &Replica) {
         let previous_epoch = self.checked_leader_epochs.get(&(node, id)).copied();
-        let Some(leader_epoch) = replica.leads().or(previous_epoch) else { return };
+        let current_epoch = replica.leads();
+        let Some(leader_epoch) = current_epoch.or(previous_epoch) else { return };
         let start = replica.log().start;
         let deleted_before = self.deleted_before.entry(id).or_default();
         *deleted_before = start.max(*deleted_before);

@@ -12,8 +12,8 @@ use super::{LogDisk, NodeDisk, PendingWrite};
 use crate::cluster::storage::block_device::DiskFaults;
 
 impl NodeDisk {
-    /// Starts a write. A deferred write reaches the store only when its result is due or before the next task, so that a
-    /// snapshot that a background job saves meanwhile can overtake it.
+    /// Starts a write. A deferred write reaches the store later: when its result is due, or before the next task. Until
+    /// then, a snapshot that a background job saves can overtake it.
     pub(in crate::cluster::world) fn submit_write(&mut self, task: StoreTask, is_deferred: bool) {
         self.pending_write = Some(PendingWrite::Deferred(task));
         if !is_deferred {
@@ -156,7 +156,7 @@ impl Storage for NodeDisk {
             && self.production_disk().is_some_and(|disk| disk.store().regains_room())
     }
 
-    /// Closes the store for a graceful shutdown. The last write becomes durable first, and then those of the closing itself.
+    /// Closes the store for a graceful shutdown. The last write becomes durable before the writes of the close do.
     fn finish(&mut self) -> Result<(), StorageError> {
         self.make_last_write_durable();
         self.change_store(|node_disk| match &mut node_disk.log {
