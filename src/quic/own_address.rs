@@ -72,7 +72,7 @@ pub(crate) fn derive<'a>(
         sources_by_peer,
         up_ips,
         down_ips,
-        member_ips: member_addresses
+        member_ips_on_own_port: member_addresses
             .iter()
             .filter(|member| member.port() == bind_address.port())
             .map(SocketAddr::ip)
@@ -116,7 +116,7 @@ struct HostAddresses {
     /// The addresses of the interfaces that are down.
     down_ips: BTreeSet<IpAddr>,
     /// The addresses of the cluster's members that have the port of this node, so that each could be this node's own.
-    member_ips: BTreeSet<IpAddr>,
+    member_ips_on_own_port: BTreeSet<IpAddr>,
 }
 
 impl HostAddresses {
@@ -124,10 +124,10 @@ impl HostAddresses {
     fn choose_advertised_ip(&self) -> Result<IpAddr, NoOwnAddress> {
         let usable_up_ips = self.usable_among(&self.up_ips);
         // The known address is the one that both this host and the list of members have.
-        let own_member_ips = usable_up_ips.intersection(&self.member_ips).copied().collect();
+        let own_member_ips = usable_up_ips.intersection(&self.member_ips_on_own_port).copied().collect();
         let known_ip = sole_ip_preferring_v4(&own_member_ips);
         if known_ip.is_none()
-            && let Some(down_ip) = self.down_ips.intersection(&self.member_ips).next()
+            && let Some(down_ip) = self.down_ips.intersection(&self.member_ips_on_own_port).next()
         {
             return Err(NoOwnAddress::InterfaceDown(*down_ip));
         }
@@ -168,7 +168,7 @@ impl HostAddresses {
             return Err(NoOwnAddress::NoRoute);
         }
         // A member may change its address without a route to confirm it only if its cluster has no other member.
-        let has_other_members = self.member_ips.len() > 1;
+        let has_other_members = self.member_ips_on_own_port.len() > 1;
         if has_other_members {
             return Err(NoOwnAddress::KnownAddressMissing);
         }
@@ -242,7 +242,7 @@ mod tests {
             sources_by_peer: routes,
             up_ips: set(up),
             down_ips: set(down),
-            member_ips: set(members),
+            member_ips_on_own_port: set(members),
         };
         host.choose_advertised_ip().ok().map(|ip| ip.to_string())
     }

@@ -73,7 +73,7 @@ pub(super) struct Context<RaftForm = Raft, JobsForm = Jobs> {
     pub(super) bytes_since_snapshot: u64,
     /// Index of the last entry that may hold an operator's decision about which members vote. Until that entry is applied, the
     /// member directory of this leader may be out of date.
-    pub(super) last_decision_index: LogIndex,
+    pub(super) last_member_change_index: LogIndex,
     /// Time at which this process bootstrapped the cluster, or restarted before the first election. Otherwise `None`.
     pub(super) bootstrapped_at: Option<Instant>,
     /// `None` unless this node leads.
@@ -136,7 +136,7 @@ impl<RaftForm, JobsForm> Context<RaftForm, JobsForm> {
             snapshot: self.snapshot.clone(),
             applied: self.applied,
             bytes_since_snapshot: self.bytes_since_snapshot,
-            last_decision_index: self.last_decision_index,
+            last_member_change_index: self.last_member_change_index,
             bootstrapped_at: self.bootstrapped_at,
             leadership_start: self.leadership_start,
             leadership_transfer_term: self.leadership_transfer_term,
@@ -184,7 +184,7 @@ impl Context {
             snapshot: None,
             applied: LogIndex::default(),
             bytes_since_snapshot: 0,
-            last_decision_index: LogIndex::default(),
+            last_member_change_index: LogIndex::default(),
             bootstrapped_at: None,
             leadership_start: None,
             leadership_transfer_term: None,
@@ -318,8 +318,8 @@ impl Context {
     }
 
     /// Returns whether the member directory reflects all decisions of operators about which members vote.
-    pub(super) fn has_applied_voting_decisions(&self) -> bool {
-        self.applied >= self.last_decision_index
+    pub(super) fn has_applied_member_changes(&self) -> bool {
+        self.applied >= self.last_member_change_index
     }
 
     /// Returns the current cluster time by this leader's clock, or the time of the last applied entry on other nodes.

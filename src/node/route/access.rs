@@ -106,7 +106,7 @@ impl Core<'_> {
         // A new leader has not applied its voting decisions until it has applied all entries of earlier leaders, which may
         // raise the level. A new cluster may be about to append a raise. In both cases the operator should retry.
         let may_have_unapplied_level =
-            !cx.has_applied_voting_decisions() || is_raising_initial_feature_level(cx);
+            !cx.has_applied_member_changes() || is_raising_initial_feature_level(cx);
         let has_too_many_changes = cx.access.unapplied_count() >= PENDING_CHANGES_MAX;
         let is_shutting_down = self.parts.leaving.rejects_commands();
         let may_reach_level_soon = may_have_unapplied_level && !has_level;

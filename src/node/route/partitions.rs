@@ -100,7 +100,7 @@ impl Core<'_> {
         }
         // The change is validated against the applied metadata, which is stale while the voters or the feature level change.
         let may_have_stale_metadata =
-            !cx.has_applied_voting_decisions() || is_raising_initial_feature_level(cx);
+            !cx.has_applied_member_changes() || is_raising_initial_feature_level(cx);
         let is_at_proposal_limit = parts.proposals.in_flight_count() >= cx.config.limits.proposals_max;
         if may_have_stale_metadata || parts.leaving.rejects_commands() || is_at_proposal_limit {
             return cx.reject_request(id, Rejection::Busy);

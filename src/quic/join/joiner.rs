@@ -108,7 +108,7 @@ impl JoinConfig {
         bind_address: std::net::SocketAddr,
     ) -> Result<Option<inspection::Inspection>, JoinError> {
         use super::inspection::{Inspection, InspectionRequest, Nonce, ProbeListener};
-        use crate::quic::connection::endpoint::joining::is_inspection;
+        use crate::quic::connection::endpoint::joining::has_negotiated_inspection;
 
         let key_pair = KeyPair::from_pem(key_pem).map_err(|_| JoinError::Key)?;
         let mut endpoint = JoinEndpoint::open(environment.clone(), self.token.clone())?;
@@ -120,7 +120,7 @@ impl JoinConfig {
             let probe_listener = self.verifies_address.then(|| ProbeListener::open(bind_address));
             let connection = self.connect(environment, &endpoint, &dial_counter).await?;
             // The TLS handshake shows whether the member supports inspections.
-            if !is_inspection(&connection) {
+            if !has_negotiated_inspection(&connection) {
                 return Ok(None);
             }
             let request =

@@ -19,7 +19,9 @@ use crate::cluster_state::enrollment::{EnrollmentRequest, EnrollmentResponse, Jo
 use crate::driver::audit::AuditLog;
 use crate::quic::client::Client;
 use crate::quic::client::tokens::TokenError;
-use crate::quic::connection::endpoint::joining::{JOIN_REQUEST_BYTES_MAX, expects_join_proof, is_inspection};
+use crate::quic::connection::endpoint::joining::{
+    JOIN_REQUEST_BYTES_MAX, expects_join_proof, has_negotiated_inspection,
+};
 use crate::quic::connection::socket::canonical_address;
 use crate::quic::server::joiners::{JoinQueue, PendingJoiner};
 use crate::quic::tls::identity::parse_holder;
@@ -77,7 +79,7 @@ async fn serve_joiner(
 ) -> Option<()> {
     let (mut response_stream, mut request_stream) = connection.accept_bi().await.ok()?;
     let request_bytes = request_stream.read_to_end(JOIN_REQUEST_BYTES_MAX.into()).await.ok()?;
-    let response = if is_inspection(&connection) {
+    let response = if has_negotiated_inspection(&connection) {
         answer_inspection(&connection, &request_bytes, &client, settings).await?
     } else {
         answer_join(&connection, &request_bytes, &client, settings).await?

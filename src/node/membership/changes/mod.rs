@@ -222,7 +222,7 @@ impl MemberTracker {
     /// Returns a ready learner that is listed with this role. A learner that replaces a voter is skipped: it is promoted when
     /// that voter is retired.
     fn promotable_learner(&self, cx: &Context, role: ListedRole) -> Option<NodeId> {
-        if !cx.has_applied_voting_decisions() {
+        if !cx.has_applied_member_changes() {
             return None;
         }
         let membership = cx.membership()?;
@@ -605,7 +605,7 @@ impl MemberTracker {
 
     /// Returns the change that retires a member, because the joiner that replaces it has caught up: see [`enrolling`].
     fn plan_retirement(&self, cx: &Context) -> Option<Change> {
-        if !cx.has_applied_voting_decisions() {
+        if !cx.has_applied_member_changes() {
             return None;
         }
         let membership = cx.membership()?;
@@ -692,9 +692,9 @@ impl Part for MemberTracker {
     /// transfer ends when another node leads.
     fn handle_soft_state_change(&mut self, cx: &mut Context, _: SoftState) {
         *self = MemberTracker { hand_over: self.hand_over, ..MemberTracker::default() };
-        // The directory is trusted once `last_decision_index` is applied. Earlier leaders may have appended listings, so a new
+        // The directory is trusted once `last_member_change_index` is applied. Earlier leaders may have appended listings, so a new
         // leader waits for its whole log. Other nodes wait for nothing, which index 0 expresses.
-        cx.last_decision_index = if cx.is_leader() { cx.last_index() } else { LogIndex::default() };
+        cx.last_member_change_index = if cx.is_leader() { cx.last_index() } else { LogIndex::default() };
         self.handle_membership_change(cx);
         if cx.leader().is_some_and(|leader| leader != cx.config.id) {
             self.end_hand_over(cx);
@@ -799,7 +799,7 @@ fn append_listed_roles(
 
 /// Appends a listing to the log, unless the directory has it already. Returns [`Rejection::Busy`] if the log does not accept it.
 fn append_listing(cx: &mut Context, node: NodeId, listing: Listing) -> Result<(), Rejection> {
-    if cx.has_applied_voting_decisions() && cx.listing_of(node) == Some(&listing) {
+    if cx.has_applied_member_changes() && cx.listing_of(node) == Some(&listing) {
         return Ok(());
     }
     let previous_last_index = cx.last_index();
@@ -810,7 +810,7 @@ fn append_listing(cx: &mut Context, node: NodeId, listing: Listing) -> Result<()
     if last_index == previous_last_index {
         return Err(Rejection::Busy);
     }
-    cx.last_decision_index = last_index;
+    cx.last_member_change_index = last_index;
     Ok(())
 }
 

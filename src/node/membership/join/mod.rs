@@ -414,7 +414,7 @@ pub(in crate::node) fn next_join_step(
     compatibility: Compatibility,
 ) -> JoinStep {
     // Operators decide which members vote. A listing must not be derived from a directory that lacks such a decision.
-    if !cx.has_applied_voting_decisions() {
+    if !cx.has_applied_member_changes() {
         return JoinStep::Nothing;
     }
     let Some(raft) = &cx.raft else { return JoinStep::Nothing };

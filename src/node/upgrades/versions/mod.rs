@@ -491,7 +491,7 @@ impl Part for BinaryVersions {
         self.next_check_at = cx.now + check_interval;
         // A node that is being added may not support the next version.
         let is_membership_settled =
-            cx.raft.as_ref().is_some_and(Raft::can_change_membership) && cx.has_applied_voting_decisions();
+            cx.raft.as_ref().is_some_and(Raft::can_change_membership) && cx.has_applied_member_changes();
         if !is_membership_settled {
             return;
         }

@@ -43,7 +43,7 @@ pub(in crate::quic) fn is_from_joining_node(incoming: &Incoming) -> bool {
 }
 
 /// Checks whether the handshake has selected [`INSPECTION_PROTOCOL`].
-pub(in crate::quic) fn is_inspection(connection: &quinn::Connection) -> bool {
+pub(in crate::quic) fn has_negotiated_inspection(connection: &quinn::Connection) -> bool {
     has_negotiated(connection, INSPECTION_PROTOCOL)
 }
 

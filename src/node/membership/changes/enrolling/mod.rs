@@ -62,7 +62,7 @@ pub(in crate::node) fn answer_enrollment(
         EnrollmentRequest::Preview(_) => return cx.rejection_reply(cx.not_leader_rejection()),
         // All other requests need a leader whose applied state is up to date, in a cluster that supports join tokens.
         _ if !cx.is_leader() => return cx.rejection_reply(cx.not_leader_rejection()),
-        _ if !cx.has_applied_voting_decisions() || is_raising_initial_feature_level(cx) => {
+        _ if !cx.has_applied_member_changes() || is_raising_initial_feature_level(cx) => {
             Ok(EnrollmentResponse::Pending)
         }
         _ if cx.metadata().feature_level() < JOIN_TOKENS => Err(JoinRefusal::FeatureLevel),
@@ -276,7 +276,7 @@ fn append_enrollment_change(cx: &mut Context, change: Change) -> Result<Enrollme
     }
     cx.propose_control_entry(ControlEntry::Enroll(Box::new(change)));
     // The entry counts as a decision about which members vote, so the next change waits until it is applied.
-    cx.last_decision_index = cx.last_index();
+    cx.last_member_change_index = cx.last_index();
     Ok(EnrollmentResponse::Pending)
 }
 
@@ -284,7 +284,7 @@ fn append_enrollment_change(cx: &mut Context, change: Change) -> Result<Enrollme
 ///
 /// `continuously_active_members` are the members that have been active throughout the last [`retirement_delay`].
 pub(super) fn review_enrollment(cx: &mut Context, continuously_active_members: &BTreeSet<NodeId>) {
-    if !has_open_enrollment(cx) || !cx.has_applied_voting_decisions() {
+    if !has_open_enrollment(cx) || !cx.has_applied_member_changes() {
         return;
     }
     let membership = cx.membership().expect("only a leader plans a review");
