@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 const STEPS_PER_DOUBLING: u64 = 8;
 /// Steps from a limit of 1 byte to 1 KiB, and again from 1 KiB to 1 MiB.
 const STEPS_PER_RANGE: u64 = 10 * STEPS_PER_DOUBLING;
-/// Share of the budget, in permille, over which the limit rises from 1 byte to 1 KiB.
+/// While at most this share of the budget is left, in permille, the limit is between 1 byte and 1 KiB.
 const LOWER_RANGE_PERMILLE: u64 = 800;
-/// The remaining share, over which the limit rises from 1 KiB to 1 MiB.
+/// The remaining share, in which the limit is between 1 KiB and 1 MiB.
 const UPPER_RANGE_PERMILLE: u64 = 1000 - LOWER_RANGE_PERMILLE;
 
 /// The space that commands may use on a full disk.
@@ -27,8 +27,8 @@ pub(crate) struct SpaceBudget {
 impl SpaceBudget {
     /// Returns the length in bytes of the longest command that is accepted.
     ///
-    /// It falls from 1 MiB to 1 KiB while the first fifth of the budget is used, and to 1 byte over the rest. Inserts have to
-    /// stop early, because a follower that lags reports its limit late.
+    /// It falls from 1 MiB to 1 KiB while the first fifth of the budget is used, and to 1 byte over the rest. It falls fast
+    /// at first, because the leader learns a lagging follower's limit late, and accepts inserts until then.
     pub(crate) fn command_bytes_max(self) -> u64 {
         let total_bytes = self.left.saturating_add(self.used);
         if total_bytes == 0 {

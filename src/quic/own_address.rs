@@ -61,7 +61,7 @@ pub(crate) fn derive<'a>(
     for peer in peers {
         let mut addresses = resolve(peer);
         if !peer.is_local() {
-            // Many hosts map their own name to a loopback address, which only a peer such as `localhost` really means.
+            // Many hosts map their own name to a loopback address. Only a peer such as `localhost` keeps that address.
             addresses.retain(|address| !address.ip().is_loopback());
         }
         let is_resolved = !addresses.is_empty();
@@ -167,7 +167,7 @@ impl HostAddresses {
         if has_unroutable_peer {
             return Err(NoOwnAddress::NoRoute);
         }
-        // A member may change its address without a route to confirm it only if its cluster has no other member.
+        // No route confirms a new address, so only the sole member of a cluster may take one.
         let has_other_members = self.member_ips_on_own_port.len() > 1;
         if has_other_members {
             return Err(NoOwnAddress::KnownAddressMissing);

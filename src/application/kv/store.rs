@@ -24,7 +24,7 @@ use crate::base::shared_map::SharedMap;
 pub(super) const EPHEMERAL_COMMAND_BYTES_MAX: usize = 1024;
 /// Approximate size of an encoded entry without its key and value, in bytes.
 pub(super) const ENTRY_OVERHEAD_BYTES_ESTIMATE: usize = 24;
-/// Stands for a log index from before the first transaction, until which the store records no indexes.
+/// Placeholder for a log index. The store records indexes only from its first transaction on.
 pub(super) const UNRECORDED_INDEX: LogIndex = LogIndex::new(0);
 
 /// The built-in state machine: an ordered key-value store with transactions, watches and ephemeral keys.

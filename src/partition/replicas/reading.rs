@@ -134,7 +134,7 @@ impl Replicas {
         else {
             return;
         };
-        // The replica is processed again, even if the result is discarded.
+        // The replica is revisited even if the result is discarded, because its reader still waits.
         self.touched.insert(partition);
         let Some(replica) = self.replica(partition) else { return };
         let was_truncated_since = replica.truncation_count() != truncations;

@@ -119,7 +119,6 @@ impl JoinConfig {
         let attempt = || async {
             let probe_listener = self.verifies_address.then(|| ProbeListener::open(bind_address));
             let connection = self.connect(environment, &endpoint, &dial_counter).await?;
-            // The TLS handshake shows whether the member supports inspections.
             if !has_negotiated_inspection(&connection) {
                 return Ok(None);
             }
@@ -196,8 +195,9 @@ impl JoinConfig {
             }
             let is_grace_period_over = same_error_since.elapsed() >= GRACE_PERIOD;
             let should_retry = match &error {
+                // Only `retryable_error` builds this variant. The deadline is handled above.
                 JoinError::TooLate(_) => true,
-                // A new cluster may not have the token or its feature level yet, and the member to be replaced may
+                // A new cluster may not know the token or have its feature level yet, and the member to be replaced may
                 // have stopped only a moment ago.
                 JoinError::Refused(
                     JoinRefusal::Unknown(_) | JoinRefusal::FeatureLevel | JoinRefusal::StillAnswers(_),

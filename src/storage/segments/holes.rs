@@ -96,7 +96,7 @@ impl SegmentLog {
             }
         }
         let gap = Gap {
-            // A byte offset that a replay verifies. 0 means that the previous segment was released, so there is none.
+            // The byte offset at which the previous segment ends, which a replay verifies, or 0 if that is not known.
             previous_end: self.segment_info(segment_number - 1).map_or(0, |previous| previous.end),
             highest_index: self.closed_segments[list_position].highest_index,
             live_ends,

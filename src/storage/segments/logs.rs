@@ -2,16 +2,16 @@
 //!
 //! A *record* of a segment is a unit of storage, unlike the records of a partition. It contains batches of any partitions, next to
 //! the Raft entries. An in-memory [index](super::index) maps each part of a partition's log to its segment. The producers' data, the
-//! *payloads*, come last in a record, so that each can be read on its own. The rest of the record's body is its *descriptor*, which ends
-//! with the seal:
+//! *payloads*, come last in a record, so that each can be read on its own. The rest of the record's body is its *descriptor*,
+//! which ends with the seal:
 //!
 //! ```text
 //!   record:  header │ state of Raft, entries, headers of batches │ seal │ payload │ payload │ …
 //! ```
 //!
-//! The checksum in the header covers the payloads too. The *seal* is a second checksum, of the descriptor alone, so that a damaged
-//! payload costs only its own batch. It is encoded as the high watermark of a partition that cannot exist, which versions
-//! without seals ignore.
+//! The checksum in the header covers the payloads too. The *seal* is a second checksum, of the descriptor alone, so that a
+//! damaged payload costs only its own batch. It is encoded as the high watermark of a partition that cannot exist, which
+//! versions without seals ignore.
 //!
 //! Segments are released in order, so a rarely written partition would pin an old segment and all newer ones. When
 //! enough of the other data has been deleted, the live batches of the oldest segment are therefore *moved*: each

@@ -5,8 +5,8 @@
 //!
 //! # Damaged payloads
 //!
-//! The [seal](super::logs) of a record is a checksum of its *descriptor*, which omits the payloads. If a payload is damaged, the seal
-//! *confirms* the descriptor. The damaged batch stays in its log, and reading it fails until a repair has replaced it.
+//! The [seal](super::logs) of a record is a checksum of its *descriptor*, which omits the payloads. If a payload is damaged, the
+//! seal *confirms* the descriptor. The damaged batch stays in its log, and reading it fails until a repair has replaced it.
 //!
 //! Records of earlier versions have no seal. If such a record is damaged, it is *unconfirmed*, and the Raft state in it is never
 //! used. The replay continues only if the record has no Raft state, or if valid data supersedes that state: a later hard state,

@@ -86,7 +86,7 @@ fn add_counts<K: Copy + Ord>(sums: &mut SortedMap<K, Count>, counts: &SortedMap<
 }
 
 /// Returns the minimum number of runs in a thousand that must check a rule. It is lower if the rule's cases are rare.
-#[expect(clippy::wildcard_enum_match_arm, reason = "the subjects of the others occur in most runs")]
+#[expect(clippy::wildcard_enum_match_arm, reason = "all other rules have cases in most runs")]
 fn min_runs_per_thousand(rule: Rule, world: WorldKind) -> u64 {
     match rule {
         // Only the pure world, which drives sans-IO nodes, injects the faults that these rules are about.

@@ -23,7 +23,7 @@ use crate::kit::faults::FaultKind;
 /// Shortest time between two backups.
 const BACKUP_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// An outcome of a backup that [`Actor::call`] must not report as an outage of the quorum.
+/// How a backup has ended. An interruption is not an `Err`, which [`Actor::call`] would report as an outage of the quorum.
 enum BackupOutcome {
     Complete(Report),
     /// The node that was streaming the backup has failed, and no other node can resume the stream.
@@ -65,16 +65,15 @@ pub(super) fn is_enabled(scenario: &Scenario) -> bool {
 /// Returns whether a fault may replace the cluster or its state machine.
 fn rules_out_backups(kind: FaultKind) -> bool {
     let deploys_other_application = kind == FaultKind::WrongProgram;
-    // An *operation* is an incident or a procedure with a plan of its own, as opposed to a random fault.
-    let is_operation = kind.is_operation();
-    // These operations keep the cluster's state: the procedures of the operations manual, a gray failure (`Ailment`), a slow
-    // state machine, and a precisely timed fault (`Strike`).
-    let keeps_state = kind.is_procedure()
-        || matches!(kind, FaultKind::Ailment | FaultKind::SlowMachine | FaultKind::Strike);
-    deploys_other_application || (is_operation && !keeps_state)
+    let is_scripted = kind.is_operation();
+    let is_gray_failure = kind == FaultKind::Ailment;
+    let slows_state_machine = kind == FaultKind::SlowMachine;
+    let is_timed_fault = kind == FaultKind::Strike;
+    let keeps_state = kind.is_procedure() || is_gray_failure || slows_state_machine || is_timed_fault;
+    deploys_other_application || (is_scripted && !keeps_state)
 }
 
-/// Takes backups until the workload has stopped, and the cluster has served one more.
+/// Takes backups in a loop, which ends when the cluster answers a request for one after the workload has stopped.
 pub(super) async fn take_backups(actor: Actor) {
     let client = actor.open_client(Caller::Operator);
     loop {

@@ -118,37 +118,50 @@ fn requested_predecessor(cx: &Context, joiner: &JoiningNode) -> Option<NodeId> {
 /// Returns the members, including suspended ones, that a joiner replaces.
 fn replaced_members(cx: &Context, joiner: &JoiningNode) -> BTreeSet<NodeId> {
     let Some(membership) = cx.membership() else { return BTreeSet::new() };
-    let enrollment = cx.cluster_state.enrollment();
-    let members_and_suspended = || membership.members().chain(membership.suspended().keys().copied());
-    let node_and_predecessors = |node: NodeId| enrollment.predecessors(node).chain([node]);
-    let requested_members: BTreeSet<NodeId> = match requested_predecessor(cx, joiner) {
-        Some(predecessor) => node_and_predecessors(predecessor).collect(),
-        None => BTreeSet::new(),
-    };
-    // An earlier joiner at the same address passes its predecessors on to this one.
-    let admissions_at_address =
-        enrollment.admissions.iter().filter(|(_, admission)| admission.joiner.address == joiner.address);
-    let inherited_members: BTreeSet<NodeId> =
-        admissions_at_address.flat_map(|(node, _)| enrollment.predecessors(*node)).collect();
-    let is_replaced = |member: &NodeId| match cx.address_of(*member) {
-        Some(address) => requested_members.contains(member) || address == joiner.address,
-        // A member without a directory entry has no address once an earlier joiner has answered at that address. If that joiner
-        // was lost as well, only its admission still names the member.
-        None if requested_members.is_empty() => inherited_members.contains(member),
-        None => requested_members.contains(member),
-    };
-    let mut replaced_ids: BTreeSet<NodeId> = members_and_suspended().filter(is_replaced).collect();
-    let Some(joiner_id) = previously_assigned_id(cx, joiner) else { return replaced_ids };
+    let mut members: BTreeSet<NodeId> =
+        membership.members().chain(membership.suspended().keys().copied()).collect();
+    let mut matching_members = members_matching_request(cx, &members, joiner);
+    let Some(joiner_id) = previously_assigned_id(cx, joiner) else { return matching_members };
 
     // The joiner asks again. Its predecessors must have lower IDs than its own.
-    replaced_ids.retain(|member| *member < joiner_id);
+    matching_members.retain(|member| *member < joiner_id);
     let can_amend_admission = cx.metadata().feature_level() >= ADMISSION_UPDATES;
-    if can_amend_admission && !replaced_ids.is_empty() {
-        return replaced_ids;
+    if can_amend_admission && !matching_members.is_empty() {
+        return matching_members;
     }
-    // The joiner keeps the predecessors that its admission records.
-    let is_recorded = |member: &NodeId| node_and_predecessors(joiner_id).any(|recorded| recorded == *member);
-    members_and_suspended().filter(is_recorded).collect()
+    // The joiner keeps what its admission records.
+    let recorded_nodes = node_and_predecessors(cx, joiner_id);
+    members.retain(|member| recorded_nodes.contains(member));
+    members
+}
+
+/// Returns those of `members` that a joiner's request identifies, by their ID or by their address.
+fn members_matching_request(
+    cx: &Context,
+    members: &BTreeSet<NodeId>,
+    joiner: &JoiningNode,
+) -> BTreeSet<NodeId> {
+    let requested_nodes = match requested_predecessor(cx, joiner) {
+        Some(predecessor) => node_and_predecessors(cx, predecessor),
+        None => BTreeSet::new(),
+    };
+    // A member can lose its address when a joiner takes it over. If that joiner is lost too, only its admission still links
+    // the member to the address.
+    let enrollment = cx.cluster_state.enrollment();
+    let admissions_at_address =
+        enrollment.admissions.iter().filter(|(_, admission)| admission.joiner.address == joiner.address);
+    let former_address_holders: BTreeSet<NodeId> =
+        admissions_at_address.flat_map(|(node, _)| enrollment.predecessors(*node)).collect();
+    let is_match = |member: &NodeId| match cx.address_of(*member) {
+        Some(address) => requested_nodes.contains(member) || address == joiner.address,
+        None if requested_nodes.is_empty() => former_address_holders.contains(member),
+        None => requested_nodes.contains(member),
+    };
+    members.iter().copied().filter(is_match).collect()
+}
+
+fn node_and_predecessors(cx: &Context, node: NodeId) -> BTreeSet<NodeId> {
+    cx.cluster_state.enrollment().predecessors(node).chain([node]).collect()
 }
 
 /// Checks a request to join without admitting the joiner, and names the member that it would replace.
@@ -176,10 +189,10 @@ fn preview_admission(cx: &Context, joiner: &JoiningNode) -> Result<EnrollmentRes
     // The highest ID is that of the direct predecessor.
     let Some(&predecessor) = replaced_ids.last() else { return Ok(EnrollmentResponse::Preview(None)) };
     // The directory alone does not show who votes: a standby that has replaced a voter is still listed as a standby.
-    let is_listed_as_standby = cx.listing_of(predecessor).is_some_and(|listing| !listing.votes);
+    let is_unlisted_or_listed_as_voter = cx.listing_of(predecessor).is_none_or(|listing| listing.votes);
     Ok(EnrollmentResponse::Preview(Some(ReplacedMember {
         node: predecessor,
-        votes: cx.is_voter(predecessor) || !is_listed_as_standby,
+        votes: cx.is_voter(predecessor) || is_unlisted_or_listed_as_voter,
         rack: cx.metadata().node(predecessor).and_then(|record| record.rack.clone()),
     })))
 }
@@ -275,7 +288,7 @@ fn append_enrollment_change(cx: &mut Context, change: Change) -> Result<Enrollme
         return Ok(EnrollmentResponse::Done);
     }
     cx.propose_control_entry(ControlEntry::Enroll(Box::new(change)));
-    // The entry counts as a decision about which members vote, so the next change waits until it is applied.
+    // The next change waits until this one is applied.
     cx.last_member_change_index = cx.last_index();
     Ok(EnrollmentResponse::Pending)
 }
@@ -350,7 +363,7 @@ fn plan_prolongation(
     None
 }
 
-/// Returns whether a token has expired, or [`TICK_INTERVAL`] has passed, since the log last recorded the cluster time.
+/// Returns whether to log the cluster time: its last entry is [`TICK_INTERVAL`] old, or a token has expired since that entry.
 fn is_tick_due(cx: &Context) -> bool {
     let now = cx.cluster_time().elapsed();
     let logged_time = cx.cluster_state.time().elapsed();
