@@ -42,7 +42,7 @@ const CHECKSUM_BYTES: usize = 8;
 const HASH_BYTES: usize = 8;
 
 /// Length of the encoded length of a payload in a digest.
-const LENGTH_BYTES: usize = 8;
+const LENGTH_FIELD_BYTES: usize = 8;
 
 /// Replacement for the checksum of a snapshot.
 const REDACTED_CHECKSUM: u64 = 0;
@@ -198,15 +198,15 @@ impl DigestRedactor {
     /// Returns the length of `payload`, followed by the hash of `bytes_to_hash`.
     fn length_and_hash(&self, payload: &[u8], bytes_to_hash: &[u8]) -> Cover {
         let hash = self.hash(bytes_to_hash);
-        let used_bytes = LENGTH_BYTES + hash.length;
-        let mut buffer = [0; LENGTH_BYTES + HASH_BYTES];
-        buffer[..LENGTH_BYTES].copy_from_slice(&encoded_length(payload));
-        buffer[LENGTH_BYTES..used_bytes].copy_from_slice(hash.as_slice());
+        let used_bytes = LENGTH_FIELD_BYTES + hash.length;
+        let mut buffer = [0; LENGTH_FIELD_BYTES + HASH_BYTES];
+        buffer[..LENGTH_FIELD_BYTES].copy_from_slice(&encoded_length(payload));
+        buffer[LENGTH_FIELD_BYTES..used_bytes].copy_from_slice(hash.as_slice());
         Cover::Short(buffer, used_bytes)
     }
 }
 
-fn encoded_length(bytes: &[u8]) -> [u8; LENGTH_BYTES] {
+fn encoded_length(bytes: &[u8]) -> [u8; LENGTH_FIELD_BYTES] {
     to_u64(bytes.len()).to_le_bytes()
 }
 

@@ -18,16 +18,16 @@ pub(super) struct OutstandingReadies {
     /// [`ReadyNumber`] of the newest `Ready`.
     last_number: u64,
     /// Number that raft-rs has given to the newest `Ready`.
-    last_raft_number: u64,
+    last_raft_rs_number: u64,
     /// Position of the last entry of each `Ready`, oldest first. `None` if it has no entries.
     last_entries: VecDeque<Option<Position>>,
 }
 
 impl OutstandingReadies {
     /// Adds the next `Ready`: its number in raft-rs, and the position of its last entry.
-    pub(super) fn push(&mut self, raft_number: u64, last_entry: Option<Position>) -> ReadyNumber {
+    pub(super) fn push(&mut self, raft_rs_number: u64, last_entry: Option<Position>) -> ReadyNumber {
         self.last_number += 1;
-        self.last_raft_number = raft_number;
+        self.last_raft_rs_number = raft_rs_number;
         self.last_entries.push_back(last_entry);
         ReadyNumber(self.last_number)
     }
@@ -40,7 +40,7 @@ impl OutstandingReadies {
         let newer_count = self.last_number.saturating_sub(last_durable.0);
         let durable_count = self.last_entries.len().saturating_sub(to_usize(newer_count));
         self.last_entries.drain(..durable_count);
-        self.last_raft_number.saturating_sub(newer_count)
+        self.last_raft_rs_number.saturating_sub(newer_count)
     }
 
     /// Returns the position of the last entry of each `Ready`, oldest first.
@@ -52,8 +52,8 @@ impl OutstandingReadies {
     pub(super) fn renumbered_for_restore(&self) -> OutstandingReadies {
         let outstanding_count = to_u64(self.last_entries.len());
         // A restore discards `Ready` 1 of the new raft-rs, so the outstanding ones are numbered from 2.
-        let last_raft_number = outstanding_count.saturating_add(1);
-        OutstandingReadies { last_raft_number, ..self.clone() }
+        let last_raft_rs_number = outstanding_count.saturating_add(1);
+        OutstandingReadies { last_raft_rs_number, ..self.clone() }
     }
 }
 
@@ -70,7 +70,7 @@ mod tests {
     fn ready_numbers_continue_after_raft_rs_restarts_at_one() {
         let mut outstanding = OutstandingReadies::default();
         let numbers =
-            [end(5), None, end(7)].map(|end| outstanding.push(outstanding.last_raft_number + 1, end));
+            [end(5), None, end(7)].map(|end| outstanding.push(outstanding.last_raft_rs_number + 1, end));
         assert_eq!(numbers, [ReadyNumber(1), ReadyNumber(2), ReadyNumber(3)]);
         assert_eq!(outstanding.mark_durable(numbers[0]), 1);
         let mut restored = outstanding.renumbered_for_restore();

@@ -148,7 +148,7 @@ pub struct Swim {
     /// The gossip queue.
     broadcasts: BroadcastQueue,
     /// The gossip timer, and the buffers for outgoing datagrams.
-    sender: SendState,
+    send_state: SendState,
     /// The state of this member itself, including the record that it publishes.
     own: LocalMember,
     probing: Probing,
@@ -226,7 +226,7 @@ impl Swim {
             lifecycle,
             table: Table::new(own.record()),
             broadcasts: BroadcastQueue::default(),
-            sender: SendState::new(now),
+            send_state: SendState::new(now),
             suspicions: Suspicions::new(config.timing.period),
             mass_suspicion: MassSuspicion::default(),
             probing: Probing::new(first_probe_at),
@@ -456,7 +456,7 @@ impl Swim {
 
     /// Updates the deadline after a step that changed nothing but the probe.
     ///
-    /// This is the fast path of [`Swim::finish_step`] for a [quiet](Swim::is_gossip_idle) member, whose steps would otherwise
+    /// This is the fast path of [`Swim::finish_step`] for a [quiet](Swim::is_quiet) member, whose steps would otherwise
     /// spend most of their time checking the other timers.
     fn finish_probe_step(&mut self) {
         debug_assert_eq!(
@@ -464,17 +464,17 @@ impl Swim {
             self.compute_other_timers_due(),
             "only the probe has changed"
         );
-        debug_assert!(self.sender.is_queue_marked_empty(), "there was no news before the step either");
+        debug_assert!(self.send_state.is_queue_marked_empty(), "there was no news before the step either");
         // An *accusation* is the claim that a member is suspect or dead. The gossip timer notifies such members, so it must run.
         debug_assert!(
-            !self.syncing.has_queued_accusations() || self.sender.deadline().is_some(),
+            !self.syncing.has_queued_accusations() || self.send_state.deadline().is_some(),
             "the accused are told"
         );
         self.next_deadline = Some(self.earliest_deadline());
     }
 
     /// Checks that no updates are queued and no suspicion or roll call is in progress.
-    fn is_gossip_idle(&self) -> bool {
+    fn is_quiet(&self) -> bool {
         self.broadcasts.is_empty() && self.suspicions.is_empty() && self.roll_call.deadline().is_none()
     }
 
@@ -492,7 +492,7 @@ impl Swim {
             self.suspicions.deadline(),
             self.relays.deadline(),
             self.roll_call.deadline(),
-            self.sender.deadline(),
+            self.send_state.deadline(),
             self.healing.deadline(),
             self.joining.deadline(),
             self.leave_state.as_ref().map(LeaveState::deadline),
@@ -536,10 +536,10 @@ impl Machine for Swim {
         if self.has_stopped() {
             return;
         }
-        let was_quiet = self.is_gossip_idle();
+        let was_quiet = self.is_quiet();
         self.probe_if_due();
         let is_other_timer_due = self.other_timers_due.is_some_and(|due| due <= now);
-        if was_quiet && self.is_gossip_idle() && !is_other_timer_due {
+        if was_quiet && self.is_quiet() && !is_other_timer_due {
             self.finish_probe_step();
             return;
         }

@@ -64,7 +64,7 @@ impl Swim {
             self.stats.flooding += 1;
             ChangedTimers::Any
         };
-        self.sender.recycle_buffer(bytes);
+        self.send_state.recycle_buffer(bytes);
         changed_timers
     }
 
@@ -140,7 +140,7 @@ impl Swim {
         self.observe_sender(header);
         let is_steady_state = datagram.has_no_updates()
             && header.membership_hash == self.table.membership_hash()
-            && self.is_gossip_idle();
+            && self.is_quiet();
         let is_probe_ack = self.answer_datagram(header, datagram.body, reply_to);
         self.compare_membership_hash(header, reply_to);
         // In the steady state, a ping or the ack to a probe affects no timer except the probe's.

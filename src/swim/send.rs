@@ -76,14 +76,14 @@ impl SendState {
 impl Swim {
     /// Checks that no updates have been queued for two periods.
     pub(super) fn is_gossip_settled(&self) -> bool {
-        self.sender
+        self.send_state
             .settled_since
             .is_some_and(|since| self.now >= since + self.protocol_period().saturating_mul(2))
     }
 
     /// Checks that the queue has been too long for half a period.
     pub(super) fn has_lasting_backlog(&self) -> bool {
-        self.sender.backlogged_since.is_some_and(|since| self.now >= since + self.protocol_period() / 2)
+        self.send_state.backlogged_since.is_some_and(|since| self.now >= since + self.protocol_period() / 2)
     }
 
     /// Returns the destination for messages to a member, if its address is known.
@@ -106,7 +106,8 @@ impl Swim {
         extra_update: ExtraUpdate,
     ) {
         let header = self.header(to.id, kind, sequence);
-        let recycled_buffer = self.sender.last_buffer.take().or_else(|| self.sender.spare_buffers.pop());
+        let recycled_buffer =
+            self.send_state.last_buffer.take().or_else(|| self.send_state.spare_buffers.pop());
         let buffer = recycled_buffer.unwrap_or_else(|| Vec::with_capacity(self.config.datagram_max));
         let mut writer = Writer::begin(buffer, self.config.datagram_max, &header, body);
         if let Some(accusation) = self.accusation_against(to.id, extra_update, kind) {
@@ -130,7 +131,7 @@ impl Swim {
         extra_update: ExtraUpdate,
     ) {
         // `chosen` collects the members whose updates are in the datagram. Its allocation is reused.
-        let mut chosen = core::mem::take(&mut self.sender.chosen);
+        let mut chosen = core::mem::take(&mut self.send_state.chosen);
         if extra_update == ExtraUpdate::OwnRecord || self.broadcasts.is_queued(MemberIndex::OWN) {
             writer.try_push(&self.own_update());
             chosen.push(MemberIndex::OWN);
@@ -145,7 +146,7 @@ impl Swim {
             }
         }
         chosen.clear();
-        self.sender.chosen = chosen;
+        self.send_state.chosen = chosen;
     }
 
     /// Checks that a datagram counts toward the retransmit limit of its updates.
@@ -237,37 +238,37 @@ impl Swim {
         let queue_length = self.broadcasts.len();
         let is_backlogged = queue_length > UPDATES_PER_DATAGRAM * BACKLOG_THRESHOLD_DATAGRAMS;
         if !is_backlogged {
-            self.sender.backlogged_since = None;
-        } else if self.sender.backlogged_since.is_none() {
-            self.sender.backlogged_since = Some(self.now);
+            self.send_state.backlogged_since = None;
+        } else if self.send_state.backlogged_since.is_none() {
+            self.send_state.backlogged_since = Some(self.now);
             self.emit(Event::BacklogHigh(queue_length));
         }
         if queue_length > 0 {
-            self.sender.settled_since = None;
-        } else if self.sender.settled_since.is_none() {
-            self.sender.settled_since = Some(self.now);
+            self.send_state.settled_since = None;
+        } else if self.send_state.settled_since.is_none() {
+            self.send_state.settled_since = Some(self.now);
         }
         let needs_gossip_round = queue_length > 0 || self.syncing.has_queued_accusations();
-        if needs_gossip_round && self.sender.next_gossip_at.is_none() {
+        if needs_gossip_round && self.send_state.next_gossip_at.is_none() {
             let interval = self.config.timing.gossip_interval;
-            let since_last_gossip = self.now.saturating_since(self.sender.last_gossip_at);
+            let since_last_gossip = self.now.saturating_since(self.send_state.last_gossip_at);
             let delay = if since_last_gossip < interval {
                 interval - since_last_gossip
             } else {
                 random_delay(&mut self.rngs.gossip, interval)
             };
-            self.sender.next_gossip_at = Some(self.now + delay.max(TIMER_DELAY_MIN));
+            self.send_state.next_gossip_at = Some(self.now + delay.max(TIMER_DELAY_MIN));
         }
     }
 
     /// Sends queued updates to a few members when the gossip timer is due.
     pub(super) fn gossip_if_due(&mut self) {
-        let is_due = self.sender.next_gossip_at.is_some_and(|due_at| due_at <= self.now);
+        let is_due = self.send_state.next_gossip_at.is_some_and(|due_at| due_at <= self.now);
         if !is_due {
             return;
         }
-        self.sender.next_gossip_at = None;
-        self.sender.last_gossip_at = self.now;
+        self.send_state.next_gossip_at = None;
+        self.send_state.last_gossip_at = self.now;
         self.notify_accused();
         // Each queued datagram beyond `BACKLOG_THRESHOLD_DATAGRAMS` adds one receiver.
         let queued_datagrams = self.broadcasts.len() / UPDATES_PER_DATAGRAM;

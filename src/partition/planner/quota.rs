@@ -108,25 +108,25 @@ pub(super) fn for_replicas(table: &PlacementTable<'_>) -> Quotas {
     };
     let recipients_by_rack: Vec<Vec<Recipient>> =
         table.racks.iter().map(|rack| rack.recipients.iter().map(recipient_of).collect()).collect();
-    let mut racks_within_limit: Vec<usize> = (0..table.racks.len()).collect();
+    let mut uncapped_racks: Vec<usize> = (0..table.racks.len()).collect();
     let mut undistributed_load = limits.distributable_count;
     let mut final_shares = Vec::new();
     // A rack whose share exceeds its limit gets exactly the limit. The others share the rest, which increases their
     // shares.
     loop {
         let recipients: Vec<Recipient> =
-            racks_within_limit.iter().flat_map(|rack| &recipients_by_rack[*rack]).copied().collect();
+            uncapped_racks.iter().flat_map(|rack| &recipients_by_rack[*rack]).copied().collect();
         let tentative_shares = exact_shares(&recipients, undistributed_load);
         let exceeds_limit = |rack: &usize| {
             let rack_shares: Vec<&Share> =
                 tentative_shares.iter().filter(|share| share.recipient.rack == *rack).collect();
             sum_exceeds(&rack_shares, limits.rack_limits[*rack])
         };
-        let Some(position) = racks_within_limit.iter().position(exceeds_limit) else {
+        let Some(position) = uncapped_racks.iter().position(exceeds_limit) else {
             final_shares.extend(tentative_shares);
             break;
         };
-        let rack = racks_within_limit.remove(position);
+        let rack = uncapped_racks.remove(position);
         final_shares.extend(exact_shares(&recipients_by_rack[rack], limits.rack_limits[rack]));
         undistributed_load -= limits.rack_limits[rack];
     }
@@ -199,12 +199,12 @@ impl ReplicaLimits {
                 node_limit += 1;
             }
             *row_count_by_shape.entry(shape).or_insert(0) += 1;
-            let mut unavailable_by_rack = SortedMap::new();
-            for node in unavailable_nodes(table, row) {
-                *unavailable_by_rack.entry(table.rack_of(node)).or_insert(0) += 1;
+            let mut pinned_by_rack = SortedMap::new();
+            for node in pinned_nodes(table, row) {
+                *pinned_by_rack.entry(table.rack_of(node)).or_insert(0) += 1;
             }
-            for (rack, unavailable_count) in unavailable_by_rack {
-                let remaining_cap = table.rack_cap_for(row, rack).saturating_sub(unavailable_count);
+            for (rack, pinned_count) in pinned_by_rack {
+                let remaining_cap = table.rack_cap_for(row, rack).saturating_sub(pinned_count);
                 let lost_room = shape.room_in(table, rack).saturating_sub(remaining_cap);
                 lost_room_by_rack[rack] += u64::from(lost_room);
             }
@@ -236,9 +236,8 @@ struct RowShape {
 
 impl RowShape {
     fn of(table: &PlacementTable<'_>, row: &Row) -> RowShape {
-        let unavailable_count =
-            u32::try_from(unavailable_nodes(table, row).count()).expect("at most the factor");
-        RowShape { movable_count: row.slot_count() - unavailable_count, rack_cap: row.rack_cap }
+        let pinned_count = u32::try_from(pinned_nodes(table, row).count()).expect("at most the factor");
+        RowShape { movable_count: row.slot_count() - pinned_count, rack_cap: row.rack_cap }
     }
 
     /// Returns how many movable replicas of such a row a rack can take, if no other replica of the row is in it.
@@ -251,7 +250,7 @@ impl RowShape {
 }
 
 /// Iterates over the nodes of a row that keep their replica, but take no new ones.
-fn unavailable_nodes(table: &PlacementTable<'_>, row: &Row) -> impl Iterator<Item = u32> {
+fn pinned_nodes(table: &PlacementTable<'_>, row: &Row) -> impl Iterator<Item = u32> {
     table.nodes_of(row).filter(|node| !table.is_recipient(*node))
 }
 

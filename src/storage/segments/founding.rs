@@ -43,7 +43,7 @@ fn has_at_most_founding_record(mut segment: LoadedSegment) -> bool {
     // The founding record sets the formation state (`standing`) to the promise to bootstrap. Unlike the first write of a
     // running node, it has no boot number.
     let is_founding_record = matches!(
-        first_record.record,
+        first_record.descriptor,
         Record::Batch(StoredWriteBatch { boot: None, standing: Some(FormationState::Pledged(_)), .. })
     );
     let first_record_end = SEGMENT_HEADER_BYTES + padded_record_bytes(first_record.header.body_length);

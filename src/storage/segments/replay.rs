@@ -293,7 +293,7 @@ impl Replay {
             // A snapshot covers the entries before a gap, and the segment after it has the state.
             Some(Successor::Gap(_)) => return Ok(()),
             Some(Successor::Record(first_record)) if self.is_continued_by(first_record.header) => {
-                Some(first_record.record)
+                Some(first_record.descriptor)
             }
             Some(Successor::Record(_)) | None => None,
         };

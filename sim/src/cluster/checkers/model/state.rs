@@ -45,7 +45,7 @@ pub(crate) struct State {
     /// The key-value store, which includes locks and consumer groups.
     keys: Option<Arc<Keys>>,
     /// Whether the key-value store records its changes for watches, which it does from the first transaction on.
-    pub(crate) has_watch_history: bool,
+    pub(crate) keeps_history: bool,
 }
 
 impl State {
@@ -67,7 +67,7 @@ impl State {
             accounts: None,
             session_lifetimes: None,
             keys: None,
-            has_watch_history: false,
+            keeps_history: false,
         }
     }
 
@@ -113,11 +113,11 @@ impl State {
             self.session_lifetimes =
                 Some(reuse_if_equal(self.session_lifetimes.take(), coordination.session_lifetimes()));
             self.keys = Some(reuse_if_equal(self.keys.take(), transactions.keys().iter()));
-            self.has_watch_history = transactions.first_transaction_context().is_some();
+            self.keeps_history = transactions.first_transaction_context().is_some();
         } else {
             self.session_lifetimes = None;
             self.keys = None;
-            self.has_watch_history = false;
+            self.keeps_history = false;
         }
     }
 

@@ -42,7 +42,7 @@ struct Accountant<'a> {
     /// Log index of the state that `last_seen_accounts` shows.
     last_seen_index: LogIndex,
     /// Whether the store is known to keep the keys of the recipes when a range around them is deleted.
-    spares_recipes: bool,
+    range_delete_skips_recipe_keys: bool,
     /// Whether one of this accountant's transactions has succeeded.
     has_transacted: bool,
 }
@@ -62,7 +62,7 @@ pub(super) async fn run_accountant(
         keyspace,
         last_seen_accounts: SortedMap::new(),
         last_seen_index: LogIndex::default(),
-        spares_recipes: false,
+        range_delete_skips_recipe_keys: false,
         has_transacted: false,
     };
     let mut value_count = 0;
@@ -73,18 +73,18 @@ pub(super) async fn run_accountant(
     };
     while actor.now_ms() < first_transaction_at_ms && !actor.is_work_over() {
         accountant.write_without_transaction(next_value()).await;
-        accountant.read_without_index().await;
+        accountant.read_at_unknown_log_index().await;
         actor.sleep_random_millis(5, 150).await;
     }
     let Ok((_, metadata)) = actor.call(client.metadata()).await else { return };
-    accountant.spares_recipes =
+    accountant.range_delete_skips_recipe_keys =
         metadata.feature_level() >= SYSTEM_KEYS && !accountant.keyspace.has_client_prefix();
     let lifetime = random_session_lifetime(actor);
     let Ok(session) = actor.call(accountant.keyspace.client.open_session(lifetime)).await else { return };
     while actor.may_send(Traffic::Log) {
         match actor.below(13) {
             0 | 1 => accountant.scan().await,
-            2 | 3 => accountant.read_without_index().await,
+            2 | 3 => accountant.read_at_unknown_log_index().await,
             4 => accountant.write_without_transaction(next_value()).await,
             5 if actor.one_in(8) => {
                 actor.call_ignoring_result(session.end()).await;
@@ -148,7 +148,9 @@ impl Accountant<'_> {
         let condition = self.random_condition(&source_key);
         let put = |key: Bytes| Operation::Put { key, value: value.clone(), is_held: is_ephemeral };
         let second_change = match actor.below(12) {
-            0 if self.spares_recipes => Operation::Delete(Range::between(BEFORE_RECIPES, AFTER_RECIPES)),
+            0 if self.range_delete_skips_recipe_keys => {
+                Operation::Delete(Range::between(BEFORE_RECIPES, AFTER_RECIPES))
+            }
             1 => Operation::Delete(keyspace.accounts_range()),
             2 | 3 => Operation::delete(target_key),
             _ => put(target_key),
@@ -280,13 +282,13 @@ impl Accountant<'_> {
         }
         // The page must match the state at `page.at`. That index is 0 until the store keeps a history.
         actor.check_against_model(When::At(page.at), range_and_page, |(range, page), state| {
-            Some(!state.has_watch_history || is_first_page_of(page, &state.key_values(range)?))
+            Some(!state.keeps_history || is_first_page_of(page, &state.key_values(range)?))
         });
         self.remember_accounts(page);
     }
 
     /// Sends one of the reads whose results do not say which log index they reflect.
-    async fn read_without_index(&self) {
+    async fn read_at_unknown_log_index(&self) {
         let Accountant { actor, keyspace, .. } = self;
         let window = actor.linearization_window();
         let key = keyspace.random_account(actor);
@@ -327,7 +329,7 @@ impl Accountant<'_> {
                 let may_span_pages = may_need_several_pages(entries.len());
                 actor.check_against_model(window, entries, move |entries, state| {
                     // Without a history, the pages of one read may show different states.
-                    let may_mix_states = may_span_pages && !state.has_watch_history;
+                    let may_mix_states = may_span_pages && !state.keeps_history;
                     Some(state.key_values(&range_in_store)? == *entries || may_mix_states)
                 });
             }
