@@ -41,7 +41,7 @@ const CHECKSUM_BYTES: usize = 8;
 /// Length of the hash of a payload.
 const HASH_BYTES: usize = 8;
 
-/// Length of the encoded length of a payload in a digest.
+/// Size of the field of a digest that holds the length of the payload.
 const LENGTH_FIELD_BYTES: usize = 8;
 
 /// Replacement for the checksum of a snapshot.
@@ -191,8 +191,8 @@ impl DigestRedactor {
 
     /// Returns the length of `payload`, without a hash.
     fn length_only(&self, payload: &[u8]) -> Cover {
-        let nothing_to_hash = &[];
-        self.length_and_hash(payload, nothing_to_hash)
+        // The hash of no bytes is empty.
+        self.length_and_hash(payload, &[])
     }
 
     /// Returns the length of `payload`, followed by the hash of `bytes_to_hash`.

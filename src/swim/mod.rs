@@ -333,7 +333,7 @@ impl Swim {
         self.table.find(id).map(|index| self.member_at(index))
     }
 
-    /// Returns the latest metadata of a member that has arrived.
+    /// Returns the most recently received metadata of a member.
     ///
     /// During an update, this is the previous value. It is empty if the member has none, or before its first value
     /// has arrived.
@@ -377,14 +377,12 @@ impl Swim {
         self.table.assert_invariants();
         let own_entry = self.table.entry(MemberIndex::OWN);
         assert_eq!(own_entry.state, State::Alive, "a member considers itself alive");
-        // The table holds the epoch that this member has published.
-        assert_eq!(own_entry.epoch, self.own.record().epoch, "our entry is our word");
-        // At most one update per member is queued.
-        assert!(self.broadcasts.len() <= self.table.len(), "each member is one piece of news at most");
+        assert_eq!(own_entry.epoch, self.own.record().epoch, "the table holds this member's published epoch");
+        assert!(self.broadcasts.len() <= self.table.len(), "at most one update per member is queued");
         self.broadcasts.assert_invariants(&self.table);
         let suspects =
             self.table.live_peers().iter().filter(|index| self.table.entry(**index).state == State::Suspect);
-        assert_eq!(suspects.count(), self.suspicions.len(), "each suspect has its time");
+        assert_eq!(suspects.count(), self.suspicions.len(), "each suspect has a suspicion timer");
         self.relays.assert_invariants();
         self.roll_call.assert_invariants();
     }
@@ -464,11 +462,11 @@ impl Swim {
             self.compute_other_timers_due(),
             "only the probe has changed"
         );
-        debug_assert!(self.send_state.is_queue_marked_empty(), "there was no news before the step either");
-        // An *accusation* is the claim that a member is suspect or dead. The gossip timer notifies such members, so it must run.
+        debug_assert!(self.send_state.is_queue_marked_empty(), "the gossip queue was empty before the step");
+        // An *accusation* tells a member that it is suspected or declared dead. The gossip timer sends it.
         debug_assert!(
             !self.syncing.has_queued_accusations() || self.send_state.deadline().is_some(),
-            "the accused are told"
+            "the gossip timer runs while accusations are queued"
         );
         self.next_deadline = Some(self.earliest_deadline());
     }

@@ -8,8 +8,8 @@
 //! distributed among the others, again by weight, until no node or rack exceeds its limit.
 //!
 //! Which shares are rounded up is decided in this order. First come nodes that have more than their rounded-down share
-//! already, since that saves moves. Then come those with the fewest replicas that are not part of the plan, and then
-//! those with the largest remainders (Hamilton's method).
+//! already, since that saves moves. Then come those with the fewest replicas of partitions outside the table, and
+//! then those with the largest remainders (Hamilton's method).
 //!
 //! All arithmetic is in integers: a share is a number of replicas times a weight, divided by the sum of the weights.
 
@@ -78,7 +78,7 @@ struct Recipient {
     load: u64,
     /// Maximum load that it can take.
     load_max: u64,
-    /// Its load outside the plan, divided by its weight, in units of 2^-32. The lowest is rounded up first.
+    /// Its load from partitions outside the table, divided by its weight, in units of 2^-32. The lowest is rounded up first.
     external_load_per_weight: u128,
     /// Hash that breaks ties.
     tie_breaker: u64,
@@ -175,8 +175,8 @@ fn leadership_quotas(leadership_counts: &[u64], recipients: &[Recipient]) -> Quo
 
 /// The number of replicas to distribute, and the limits of racks and nodes.
 struct ReplicaLimits {
-    /// Number of *movable* replicas, as far as the racks can take them. A replica is movable unless its node is unavailable, which
-    /// means that the node keeps its replicas but takes no new ones.
+    /// Number of *movable* replicas, as far as the racks can take them. The other replicas are *pinned*: their node keeps
+    /// them, but takes no new ones.
     distributable_count: u64,
     /// Maximum number of these replicas on one node: one for each row that has a movable replica.
     node_limit: u64,
@@ -190,8 +190,6 @@ impl ReplicaLimits {
         let mut node_limit = 0;
         // Each rack can take equally many replicas of all rows of one shape, so those rows are processed together.
         let mut row_count_by_shape = SortedMap::new();
-        // The *room* of a rack is the number of movable replicas that it can take. Replicas on unavailable nodes use some of it up.
-        let mut lost_room_by_rack = vec![0; table.racks.len()];
         for row in &table.rows {
             let shape = RowShape::of(table, row);
             movable_count += u64::from(shape.movable_count);
@@ -199,21 +197,13 @@ impl ReplicaLimits {
                 node_limit += 1;
             }
             *row_count_by_shape.entry(shape).or_insert(0) += 1;
-            let mut pinned_by_rack = SortedMap::new();
-            for node in pinned_nodes(table, row) {
-                *pinned_by_rack.entry(table.rack_of(node)).or_insert(0) += 1;
-            }
-            for (rack, pinned_count) in pinned_by_rack {
-                let remaining_cap = table.rack_cap_for(row, rack).saturating_sub(pinned_count);
-                let lost_room = shape.room_in(table, rack).saturating_sub(remaining_cap);
-                lost_room_by_rack[rack] += u64::from(lost_room);
-            }
         }
+        let pinned_room_by_rack = room_taken_by_pinned_replicas(table);
         let limit_of_rack = |rack: usize| {
             let room_by_shape = row_count_by_shape
                 .iter()
                 .map(|(shape, row_count)| u64::from(shape.room_in(table, rack)) * row_count);
-            let limit_by_rows = room_by_shape.sum::<u64>() - lost_room_by_rack[rack];
+            let limit_by_rows = room_by_shape.sum::<u64>() - pinned_room_by_rack[rack];
             let recipients = &table.racks[rack].recipients;
             let limit_by_nodes: u64 =
                 recipients.iter().map(|node| table.node(*node).capacity.min(node_limit)).sum();
@@ -223,6 +213,23 @@ impl ReplicaLimits {
         let distributable_count = movable_count.min(rack_limits.iter().sum());
         ReplicaLimits { distributable_count, node_limit, rack_limits }
     }
+}
+
+/// Returns for each rack by how much [`RowShape::room_in`] overestimates its room, because it ignores the pinned replicas.
+fn room_taken_by_pinned_replicas(table: &PlacementTable<'_>) -> Vec<u64> {
+    let mut taken_room_by_rack = vec![0; table.racks.len()];
+    for row in &table.rows {
+        let mut pinned_by_rack = SortedMap::new();
+        for node in pinned_nodes(table, row) {
+            *pinned_by_rack.entry(table.rack_of(node)).or_insert(0) += 1;
+        }
+        for (rack, pinned_count) in pinned_by_rack {
+            let estimated_room = RowShape::of(table, row).room_in(table, rack);
+            let remaining_cap = table.rack_cap_for(row, rack).saturating_sub(pinned_count);
+            taken_room_by_rack[rack] += u64::from(estimated_room.saturating_sub(remaining_cap));
+        }
+    }
+    taken_room_by_rack
 }
 
 /// The properties of a row that determine how many of its replicas a rack can take.
@@ -236,7 +243,8 @@ struct RowShape {
 
 impl RowShape {
     fn of(table: &PlacementTable<'_>, row: &Row) -> RowShape {
-        let pinned_count = u32::try_from(pinned_nodes(table, row).count()).expect("at most the factor");
+        let pinned_count =
+            u32::try_from(pinned_nodes(table, row).count()).expect("at most the replication factor");
         RowShape { movable_count: row.slot_count() - pinned_count, rack_cap: row.rack_cap }
     }
 

@@ -195,7 +195,7 @@ impl JoinConfig {
             }
             let is_grace_period_over = same_error_since.elapsed() >= GRACE_PERIOD;
             let should_retry = match &error {
-                // Only `retryable_error` builds this variant. The deadline is handled above.
+                // From an attempt, this variant asks for a retry. The deadline is handled above.
                 JoinError::TooLate(_) => true,
                 // A new cluster may not know the token or have its feature level yet, and the member to be replaced may
                 // have stopped only a moment ago.

@@ -112,24 +112,20 @@ pub(super) fn check<A: Application>(
 
 /// Returns the commands that have led to the final state. Usually these are the commands of the log. After a
 /// forced recovery, the cluster may have adopted a survivor's database that was ahead of the survivor's log or behind it.
-fn replay_order<'a>(
-    app: &'a impl Application,
-    applied_commands: &'a StateMachineSafety,
-) -> impl Iterator<Item = &'a Executed> {
-    let (log_continues_at, ahead_of_log) = match &applied_commands.adopted_database {
-        Some(database) => (database.log_continues_at, &database.commands_ahead_of_log[..]),
-        // Without an adopted database, the whole log counts as `after_recovery`.
-        None => (LogIndex::default(), &[][..]),
+fn replay_order<'a>(app: &impl Application, applied_commands: &'a StateMachineSafety) -> Vec<&'a Executed> {
+    let Some(database) = &applied_commands.adopted_database else {
+        return applied_commands.commands_in_log_order().collect();
     };
-    let before_recovery = applied_commands.commands_in_log_order().filter(move |executed| {
-        let is_lost =
-            || is_missing_in_database(applied_commands, executed.index) && writes_database(app, executed);
-        executed.index < log_continues_at && !is_lost()
+    let before_recovery = applied_commands.commands_in_log_order().filter(|executed| {
+        let is_lost = || database.lacks_command_at(executed.index) && writes_database(app, executed);
+        executed.index < database.log_continues_at && !is_lost()
     });
-    let only_in_database = ahead_of_log.iter().filter(move |executed| writes_database(app, executed));
-    let after_recovery =
-        applied_commands.commands_in_log_order().filter(move |executed| executed.index >= log_continues_at);
-    before_recovery.chain(only_in_database).chain(after_recovery)
+    let only_in_database =
+        database.commands_ahead_of_log.iter().filter(|executed| writes_database(app, executed));
+    let after_recovery = applied_commands
+        .commands_in_log_order()
+        .filter(|executed| executed.index >= database.log_continues_at);
+    before_recovery.chain(only_in_database).chain(after_recovery).collect()
 }
 
 /// Checks whether the cluster has continued with a database that lacks the command at this index.
@@ -142,6 +138,7 @@ fn reads_database(app: &impl Application, query: &Operation) -> bool {
     if !has_key_value_store(app) {
         return true;
     }
+    // An empty query is encoded as its prefix alone.
     let routing_prefix = own_query(b"");
     query.call.bytes().starts_with(&routing_prefix)
 }
@@ -161,7 +158,7 @@ fn writes_database(app: &impl Application, executed: &Executed) -> bool {
 
 /// Checks whether the state machine of an application is a key-value store, or has one beside it.
 fn has_key_value_store(app: &impl Application) -> bool {
-    // Only such an application may enable the coordination workload.
+    // This enables the coordination workload, which needs the store.
     app.coordinates()
 }
 

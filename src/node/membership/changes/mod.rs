@@ -692,8 +692,8 @@ impl Part for MemberTracker {
     /// transfer ends when another node leads.
     fn handle_soft_state_change(&mut self, cx: &mut Context, _: SoftState) {
         *self = MemberTracker { hand_over: self.hand_over, ..MemberTracker::default() };
-        // The directory is trusted once `last_member_change_index` is applied. Earlier leaders may have appended listings, so a new
-        // leader waits for its whole log. Other nodes wait for nothing, which index 0 expresses.
+        // The directory is trusted once `last_member_change_index` is applied. Earlier leaders may have appended listings,
+        // so a new leader waits for its whole log. Other nodes wait for nothing, which index 0 expresses.
         cx.last_member_change_index = if cx.is_leader() { cx.last_index() } else { LogIndex::default() };
         self.handle_membership_change(cx);
         if cx.leader().is_some_and(|leader| leader != cx.config.id) {

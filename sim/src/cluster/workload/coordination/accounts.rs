@@ -112,25 +112,19 @@ impl Accountant<'_> {
 
     /// Draws a condition on an account. It mostly holds, unless another client has changed the account.
     fn random_condition(&self, key: &Bytes) -> Test {
-        let roll = self.actor.below(9);
-        let guesses_version = roll == 8;
-        if guesses_version {
-            return Test::Version(self.actor.below(3));
-        }
-        let is_meant_to_fail = roll == 0;
-        let Some(entry) = self.last_seen_accounts.get(key) else {
-            return if is_meant_to_fail { Test::Present } else { Test::Absent };
-        };
-        if is_meant_to_fail {
-            return Test::Absent;
-        }
-        // These conditions hold for the account as it was last seen.
-        match roll {
-            1 => Test::Present,
-            2 => Test::Value(entry.value.clone()),
-            3 => Test::CreatedAt(entry.created),
-            4 => Test::UnchangedAfter(entry.modified),
-            _ => Test::ModifiedAt(entry.modified),
+        match (self.actor.below(9), self.last_seen_accounts.get(key)) {
+            // A guess.
+            (8, _) => Test::Version(self.actor.below(3)),
+            // These two are meant to fail.
+            (0, None) => Test::Present,
+            (0, Some(_)) => Test::Absent,
+            // The others hold for the account as it was last seen.
+            (_, None) => Test::Absent,
+            (1, Some(_)) => Test::Present,
+            (2, Some(entry)) => Test::Value(entry.value.clone()),
+            (3, Some(entry)) => Test::CreatedAt(entry.created),
+            (4, Some(entry)) => Test::UnchangedAfter(entry.modified),
+            (_, Some(entry)) => Test::ModifiedAt(entry.modified),
         }
     }
 
@@ -236,8 +230,8 @@ impl Accountant<'_> {
         if is_in_session {
             actor.observe(Observation::Executed { session: session.id(), at: transaction_result.at });
         }
-        let transaction_index = transaction_result.at;
-        actor.check_result(transaction_index > commit_index_before, &transaction_result);
+        let follows_earlier_commits = transaction_result.at > commit_index_before;
+        actor.check_result(follows_earlier_commits, &transaction_result);
         actor.observe(Observation::Transacted(self.keyspace.result_in_store(transaction_result)));
         Ok(page)
     }

@@ -9,11 +9,11 @@ use crate::cluster::world::flights::RecorderSettings;
 const DELAY_KEY: u64 = 99;
 
 impl<A: Application> World<A> {
-    /// Replaces the nodes by their images, replays what they have recorded, and schedules the next time.
+    /// Serializes and restores each node, checks that its flight recording replays, and schedules the next check.
     pub(super) fn replay_flights(&mut self) {
-        // A new node is recorded only after the next recording has begun.
         self.round_trip_nodes();
         let settings = RecorderSettings::from_seed(self.seed);
+        // A node that is not being recorded yet gets a ring buffer here, and is checked next time.
         for tape in self.take_flight_recordings(|| settings.new_ring()) {
             settings.check_recording(tape, &mut self.checkers, &mut self.coverage);
         }
