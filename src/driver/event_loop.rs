@@ -58,24 +58,24 @@ pub(crate) struct EventLoop<N: ?Sized, C, T, W> {
     /// Whether [`Handle::shutdown`](super::Handle::shutdown) was called. The node also stops after an [`Input::Leave`]
     /// from elsewhere, but the loop then keeps running.
     is_shutting_down: bool,
-    /// Points to [`EventLoop::finish_node_and_notify_observer`], and is `None` once that has run.
+    /// Points to [`EventLoop::tear_down_node_and_notify_observer`], and is `None` once that has run.
     ///
     /// `Drop` cannot call that method directly, because it cannot have the method's trait bounds.
-    finish_callback: Option<fn(&mut Self)>,
+    drop_hook: Option<fn(&mut Self)>,
 }
 
 impl<N: ?Sized, C, T, W> EventLoop<N, C, T, W> {
     /// Ends the node and notifies its observer, at most once. `Drop` calls it, so it runs even if the task is cancelled.
-    pub(super) fn finish_once(&mut self) {
-        if let Some(finish_callback) = self.finish_callback.take() {
-            finish_callback(self);
+    pub(super) fn run_drop_hook(&mut self) {
+        if let Some(drop_hook) = self.drop_hook.take() {
+            drop_hook(self);
         }
     }
 }
 
 impl<N: ?Sized, C, T, W> Drop for EventLoop<N, C, T, W> {
     fn drop(&mut self) {
-        self.finish_once();
+        self.run_drop_hook();
     }
 }
 
@@ -103,7 +103,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
             audit: AuditLog::default(),
             idle_detector: IdleDetector::default(),
             is_shutting_down: false,
-            finish_callback: Some(Self::finish_node_and_notify_observer),
+            drop_hook: Some(Self::tear_down_node_and_notify_observer),
         }
     }
 
@@ -134,7 +134,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
             reject_unhandled(inbound);
         }
         self.callers.drop_pending_requests();
-        self.finish_node();
+        self.tear_down_node();
         self.transport.close().await;
         let close_result = timeout(CLOSE_TIMEOUT, self.workers.close()).await;
         tracing::info!("the node has stopped");
@@ -144,7 +144,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
     }
 
     /// Ends the node, unless it has ended. The workers close its store and drop its state machine, because both may block.
-    fn finish_node(&mut self) {
+    fn tear_down_node(&mut self) {
         let Some(Teardown { close_task, drop_job }) = self.node.tear_down() else { return };
         self.workers.start_task(close_task, OperationKind::Close);
         if let Some(drop_job) = drop_job {
@@ -152,8 +152,8 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
         }
     }
 
-    fn finish_node_and_notify_observer(&mut self) {
-        self.finish_node();
+    fn tear_down_node_and_notify_observer(&mut self) {
+        self.tear_down_node();
         if let Err(error) = catch_panic(|| self.node.observe_stop()) {
             tracing::error!("an observer of the node panicked: {error}");
         }

@@ -127,7 +127,7 @@ pub struct Driver<S, C, T, D, O> {
 impl<S, C, T, D, O> Drop for Driver<S, C, T, D, O> {
     fn drop(&mut self) {
         // This ends the node and notifies the observer, even if the task was cancelled.
-        self.event_loop.finish_once();
+        self.event_loop.run_drop_hook();
     }
 }
 

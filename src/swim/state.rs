@@ -158,7 +158,7 @@ pub(super) struct TimeoutRange {
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) enum Cause {
     /// The suspect did not answer a probe. The suspicion starts with the maximum timeout, which confirmations shorten.
-    Silence,
+    FailedProbe,
     /// Another member answers at the suspect's address, or the suspect was reported dead with a newer epoch.
     PossiblyGone,
     /// Another member reports that the suspect has left. The report is accepted unless the suspect refutes it.
@@ -216,7 +216,7 @@ pub(super) struct Suspicions {
 /// State of a [mass suspicion](super::mass_suspicion): so many members are suspects that the network has probably failed.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct MassSuspicion {
-    /// End of the mass suspicion; `None` if there is none. No suspicion with [`Cause::Silence`] times out before it.
+    /// End of the mass suspicion; `None` if there is none. No suspicion with [`Cause::FailedProbe`] times out before it.
     pub(super) until: Option<Instant>,
     /// Number of suspects when it began.
     pub(super) initial_suspect_count: usize,

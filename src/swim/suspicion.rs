@@ -360,7 +360,7 @@ impl Suspicions {
     /// another final notice.
     pub(super) fn hold_for_mass_suspicion(&mut self, until: Instant) {
         self.modify_all(|suspicion| {
-            let has_failed_probe = suspicion.cause == Cause::Silence;
+            let has_failed_probe = suspicion.cause == Cause::FailedProbe;
             if has_failed_probe {
                 suspicion.held_until = Some(millis_between(suspicion.started_at, until));
                 suspicion.is_notified = false;
@@ -457,7 +457,7 @@ mod tests {
     #[test]
     fn the_same_accuser_counts_once_and_no_more_than_k_count() {
         let index = MemberIndex::OWN;
-        let mut suspicions = accused(Cause::Silence);
+        let mut suspicions = accused(Cause::FailedProbe);
         assert!(!suspicions.confirm(index, node(1)));
         assert!(suspicions.confirm(index, node(2)));
         assert!(!suspicions.confirm(index, node(2)));
@@ -479,7 +479,7 @@ mod tests {
     #[test]
     fn held_suspicion_is_not_shortened() {
         let index = MemberIndex::OWN;
-        let mut suspicions = accused(Cause::Silence);
+        let mut suspicions = accused(Cause::FailedProbe);
         suspicions.hold_for_mass_suspicion(at(50));
         assert!(suspicions.confirm(index, node(2)) && suspicions.confirm(index, node(3)));
         assert!(suspicions.shorten_on_dead_claim(index, at(9)));
@@ -493,7 +493,7 @@ mod tests {
     fn death_report_leaves_suspect_one_period_without_extending_timeout() {
         let index = MemberIndex::OWN;
         for (confirmations, grace, expected) in [(0, 3, 8), (0, 21, 21), (2, 3, 8), (2, 9, 8)] {
-            let mut suspicions = accused(Cause::Silence);
+            let mut suspicions = accused(Cause::FailedProbe);
             for by in 2..2 + confirmations {
                 assert!(suspicions.confirm(index, node(by)));
             }
@@ -514,7 +514,7 @@ mod tests {
         for number in 0..100 {
             let accusation = Accusation {
                 by: node(u64::from(number) + 1),
-                cause: Cause::Silence,
+                cause: Cause::FailedProbe,
                 zone: 0,
                 timeout_range: timeout_range(100),
                 held_until: None,

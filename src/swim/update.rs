@@ -170,7 +170,7 @@ impl Swim {
         let verdict =
             evaluate_claim(Claim::Suspect, epoch, known_index.map(|index| self.state_and_epoch(index)));
         match (verdict, known_index) {
-            (Verdict::Accept, Some(index)) => self.begin_suspicion(index, epoch, accuser, Cause::Silence),
+            (Verdict::Accept, Some(index)) => self.begin_suspicion(index, epoch, accuser, Cause::FailedProbe),
             (Verdict::Confirm, Some(index)) => {
                 if self.suspicions.confirm(index, accuser) {
                     self.stats.confirmations += 1;
@@ -203,7 +203,7 @@ impl Swim {
         let id = entry.id();
         let old_state = entry.state;
         let zone = self.table.zone(index);
-        let has_failed_probe = cause == Cause::Silence;
+        let has_failed_probe = cause == Cause::FailedProbe;
         let mass_suspicion_end = if has_failed_probe { self.update_mass_suspicion(zone) } else { None };
         let accusation = Accusation {
             by: accuser,
@@ -233,7 +233,7 @@ impl Swim {
         let cluster_size = self.table.cluster_size();
         let timeout_min = timing.min_suspicion_timeout(cluster_size);
         let timeout_max = timing.max_suspicion_timeout(cluster_size);
-        let can_be_confirmed = cause == Cause::Silence && self.config.caution.confirmation;
+        let can_be_confirmed = cause == Cause::FailedProbe && self.config.caution.confirmation;
         // A suspicion that requires no confirmations has the minimum timeout from the start.
         let required_confirmations =
             if can_be_confirmed { timing.required_confirmations(cluster_size) } else { 0 };

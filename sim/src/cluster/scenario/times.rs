@@ -128,7 +128,7 @@ impl Shape {
     }
 
     /// Returns the factor by which a client lengthens a pause between two calls that begins at this time.
-    pub(crate) fn pause_factor_at(&self, now_ms: u64) -> u64 {
+    pub(crate) fn think_time_factor_at(&self, now_ms: u64) -> u64 {
         let are_faults_over = now_ms >= self.faults_until;
         let stays_slow_after_healing = self.keeps_pace;
         let is_slowed = match self.trial {

@@ -474,7 +474,7 @@ impl Actor {
 
     /// Sleeps for a random time, but not beyond the end of the work. After the faults, a run may scale the range up.
     pub(crate) async fn sleep_random_millis(&self, min_ms: u64, max_ms: u64) {
-        let factor = self.shape().pause_factor_at(self.now_ms());
+        let factor = self.shape().think_time_factor_at(self.now_ms());
         let duration = self.random_millis(min_ms * factor, max_ms * factor);
         self.until_phase(Phase::WorkOver, sleep(duration)).await;
     }

@@ -37,7 +37,7 @@ pub(super) struct Worker<M> {
 pub(super) struct PendingCall {
     pub(super) call: Call,
     /// Whether the session for the call is being opened or renewed.
-    pub(super) is_opening_session: bool,
+    pub(super) has_session_request: bool,
     /// Time at which the call times out.
     pub(super) deadline: Instant,
     /// Time at which the worker cancels the call, or [`NEVER`].

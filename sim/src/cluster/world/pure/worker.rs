@@ -45,7 +45,7 @@ const CANCEL_DELAY_MILLIS: Range<u64> = 1..300;
 const SHORT_THINK_TIME_DIVISOR: u64 = 4;
 
 /// Set in the ID of a request that opens or renews a session.
-const OPENS_SESSION_BIT: u64 = 1;
+const SESSION_REQUEST_BIT: u64 = 1;
 
 impl<M: Default> Worker<M> {
     pub(super) fn new(client_number: u64, rng: Stream, session_lifetime: Duration) -> Worker<M> {
@@ -60,13 +60,13 @@ impl<M> Worker<M> {
         self.pending_call.is_none()
     }
 
-    /// Returns the ID of the pending request: the number of its call in the upper bits, and [`OPENS_SESSION_BIT`] in
+    /// Returns the ID of the pending request: the number of its call in the upper bits, and [`SESSION_REQUEST_BIT`] in
     /// the lowest.
     fn request_id(&self) -> u64 {
-        let is_opening_session =
-            self.pending_call.as_ref().is_some_and(|pending_call| pending_call.is_opening_session);
+        let has_session_request =
+            self.pending_call.as_ref().is_some_and(|pending_call| pending_call.has_session_request);
         let call_bits = self.ticket.operation << 1;
-        if is_opening_session { call_bits | OPENS_SESSION_BIT } else { call_bits }
+        if has_session_request { call_bits | SESSION_REQUEST_BIT } else { call_bits }
     }
 
     fn uses_sessions(&self) -> bool {
@@ -90,14 +90,14 @@ impl<M> Worker<M> {
     fn prepare_command_request(&mut self, may_reuse_session: bool, is_fault_phase: bool) -> ClientInput {
         let should_renew = is_fault_phase && self.rng.chance(1, RENEWAL_ONE_IN);
         let uses_sessions = self.uses_sessions();
-        let Some(PendingCall { call, is_opening_session, deadline, .. }) = &mut self.pending_call else {
+        let Some(PendingCall { call, has_session_request, deadline, .. }) = &mut self.pending_call else {
             unreachable!("a command is under way")
         };
         // The ticket goes in front of the command, so that the checkers can match its execution to the call.
         let command = self.ticket.wrap(call.bytes());
         let times_out_at = *deadline;
         let session = if may_reuse_session { self.session } else { None };
-        *is_opening_session = uses_sessions && (session.is_none() || should_renew);
+        *has_session_request = uses_sessions && (session.is_none() || should_renew);
         let id = self.request_id();
         match session {
             // An empty command only renews the session.
@@ -144,7 +144,7 @@ impl<A: Application> World<A> {
             client.machine.handle(client_now, ClientInput::Cancel { id: worker.request_id() });
             client.attempt_checker.abandon_last_attempt(client_now);
             let may_be_executed =
-                matches!(pending_call.call, Call::Command(_)) && !pending_call.is_opening_session;
+                matches!(pending_call.call, Call::Command(_)) && !pending_call.has_session_request;
             let outcome = if may_be_executed {
                 Outcome::Unknown
             } else {
@@ -194,7 +194,7 @@ impl<A: Application> World<A> {
         let times_out_at = client_now + Duration::from_millis(timeout_millis);
         worker.pending_call = Some(PendingCall {
             call: call.clone(),
-            is_opening_session: false,
+            has_session_request: false,
             deadline: times_out_at,
             cancels_at,
         });
@@ -232,9 +232,9 @@ impl<A: Application> World<A> {
         if is_stale {
             return;
         }
-        let is_opening_session = request_id & OPENS_SESSION_BIT != 0;
+        let has_session_request = request_id & SESSION_REQUEST_BIT != 0;
         let outcome = match result {
-            Ok(reply) if is_opening_session => {
+            Ok(reply) if has_session_request => {
                 if let Reply::Opened { session } = reply {
                     worker.session = Some(session);
                 }
@@ -253,7 +253,7 @@ impl<A: Application> World<A> {
                     worker.session = None;
                 }
                 let is_outcome_unknown = is_expired || matches!(error, ClientError::Unknown(_));
-                if !is_opening_session && is_outcome_unknown {
+                if !has_session_request && is_outcome_unknown {
                     Outcome::Unknown
                 } else {
                     Outcome::Failed { reason: error.to_string() }
@@ -282,7 +282,7 @@ impl<A: Application> World<A> {
             // Adding 1 keeps the half-open range from becoming empty.
             think_millis_max = think_millis_max / SHORT_THINK_TIME_DIVISOR + 1;
         }
-        let slowdown_factor = self.scenario.shape.pause_factor_at(now / MILLISECOND);
+        let slowdown_factor = self.scenario.shape.think_time_factor_at(now / MILLISECOND);
         let think_time = worker.rng.between(think_millis_min * MILLISECOND, think_millis_max * MILLISECOND);
         worker.next_call_at = now + slowdown_factor * think_time;
         if let Outcome::Done { .. } = outcome {

@@ -88,7 +88,7 @@ impl Worker {
     /// Draws the pause before the next call.
     fn draw_think_time(&self, rng: &mut Stream) -> Duration {
         let (think_millis_min, think_millis_end) = self.actor.shape().think;
-        let slowdown_factor = self.actor.shape().pause_factor_at(self.actor.now_ms());
+        let slowdown_factor = self.actor.shape().think_time_factor_at(self.actor.now_ms());
         Duration::from_millis(slowdown_factor * rng.between(think_millis_min, think_millis_end))
     }
 
