@@ -23,7 +23,7 @@ const TOMBSTONE_CAPACITY_MIN: usize = 4096;
 /// Number of tombstones that may be kept for each live member.
 const TOMBSTONES_PER_MEMBER: usize = 4;
 
-/// Number of queued accusations at which further suspects get no final notice before their timeout.
+/// A suspect gets a final notice before its timeout only while fewer accusations than this are queued.
 const FINAL_NOTICE_BACKLOG_MAX: usize = 64;
 /// Maximum number of recently dead members that still receive updates.
 const RECENT_DEATHS_MAX: usize = 64;
@@ -179,8 +179,9 @@ impl Swim {
             }
             // The table lacks the suspect, so anti-entropy has to complete it.
             (Verdict::Incomplete, _) => self.syncing.record_unknown_member(),
-            // Only `Ignore` occurs here: `Doubt` is for Dead claims, and the other two need a known member.
-            (Verdict::Ignore | Verdict::Doubt, _) | (Verdict::Accept | Verdict::Confirm, None) => {}
+            (Verdict::Ignore, _) => {}
+            // These cannot occur: `Doubt` is for Dead claims, and `Accept` and `Confirm` need a known member.
+            (Verdict::Doubt, _) | (Verdict::Accept | Verdict::Confirm, None) => {}
         }
     }
 
@@ -203,8 +204,9 @@ impl Swim {
         let id = entry.id();
         let old_state = entry.state;
         let zone = self.table.zone(index);
-        let has_failed_probe = cause == Cause::FailedProbe;
-        let mass_suspicion_end = if has_failed_probe { self.update_mass_suspicion(zone) } else { None };
+        // When many members fail their probes at once, no suspicion times out before this time.
+        let mass_suspicion_end =
+            if cause == Cause::FailedProbe { self.update_mass_suspicion(zone) } else { None };
         let accusation = Accusation {
             by: accuser,
             cause,

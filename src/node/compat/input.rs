@@ -58,10 +58,10 @@ fn decode_internal_request(
     request: &Request,
     this_node: NodeId,
 ) -> Option<Incoming> {
-    // In the request of `Input::sender`, `from` is the role of the announced sender. All others must come from the node itself.
     if let Some(sender) = decode_sender(job_id, request) {
         return Some(Incoming::Local(LocalInput::Sender(sender.into())));
     }
+    // Only the announcement of a sender has another `from`: that sender's role. All others must come from this node.
     if from != Caller::Node(this_node) {
         return None;
     }

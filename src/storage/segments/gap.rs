@@ -6,7 +6,7 @@
 //! ```text
 //!   log-…3   log-…4.gap   log-…5   log-…6
 //!                │           └─ begins with a state record: the state of Raft, and the bounds of each partition log
-//!                └─ checksum (8 bytes, XXH3-64) │ a `Gap`: up to which offset the earlier segments have each partition log
+//!                └─ a checksum (8 bytes, XXH3-64), then a `Gap`: where each partition log ends in the earlier segments
 //! ```
 //!
 //! As for any released segment, a snapshot covers the Raft entries up to the gap, and the moved batches are in later segments.

@@ -88,7 +88,7 @@ enum Action {
     },
     /// List keys in byte order, one per line: key, tab, value.
     #[command(override_usage = "rivven-cluster kv list [OPTIONS] [--prefix <PREFIX>]")]
-    // `print_keys` takes the positional key as a prefix, and its help shows only `--prefix`.
+    // A positional key also counts as a prefix, but the help shows only `--prefix`.
     #[command(mut_arg("key", |key| key.hide(true)))]
     List {
         #[command(flatten)]

@@ -169,7 +169,7 @@ impl Reads {
         true
     }
 
-    /// Confirms all queued reads if this leader has a lease. Returns the lease if it has confirmed any.
+    /// Confirms all queued reads if this leader has a lease. Returns the lease if a read was confirmed with it.
     fn confirm_by_lease(&mut self, cx: &mut Context) -> Option<Lease> {
         if self.queued_readers.is_empty() {
             return None;
