@@ -291,7 +291,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
                     self.callers.on_event(self.cached_now, self.node.config().id, &event);
                     self.node.log_event(&event, &self.audit);
                 }
-                // The node has no more outputs for the inputs so far.
+                // The node has handled all inputs so far.
                 Some(NodeOutput::Settled) => {
                     let now = self.clock.now();
                     self.callers.on_settled(now, &mut *self.node);

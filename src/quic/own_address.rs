@@ -167,7 +167,7 @@ impl HostAddresses {
         if has_unroutable_peer {
             return Err(NoOwnAddress::NoRoute);
         }
-        // No route confirms a new address, so only the sole member of a cluster may take one.
+        // No route confirms a new address, so a node that knows several members on its port must not take one.
         let has_other_members = self.member_ips_on_own_port.len() > 1;
         if has_other_members {
             return Err(NoOwnAddress::KnownAddressMissing);

@@ -71,8 +71,8 @@ pub(super) struct Context<RaftForm = Raft, JobsForm = Jobs> {
     pub(super) applied: LogIndex,
     /// Bytes of commands applied, and of records written or deleted, since the last snapshot was begun.
     pub(super) bytes_since_snapshot: u64,
-    /// Index of the last entry that may change the join tokens, the admissions, or which members vote. Until that entry is
-    /// applied, the member directory of this leader may be out of date.
+    /// Index of the last entry that may change the join tokens, the admissions, or an operator's decision about which members
+    /// vote. Until it is applied, the member directory of this leader may be out of date. Raft's membership changes do not count.
     pub(super) last_member_change_index: LogIndex,
     /// Time at which this process bootstrapped the cluster, or restarted before the first election. Otherwise `None`.
     pub(super) bootstrapped_at: Option<Instant>,
@@ -317,7 +317,7 @@ impl Context {
         self.lacks_state && self.applied < index
     }
 
-    /// Returns whether the applied state has all changes of the join tokens, the admissions, and which members vote.
+    /// Returns whether the entry at `last_member_change_index` is applied, so that the member directory is up to date.
     pub(super) fn has_applied_member_changes(&self) -> bool {
         self.applied >= self.last_member_change_index
     }

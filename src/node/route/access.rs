@@ -103,7 +103,7 @@ impl Core<'_> {
         } else {
             cx.metadata().feature_level() >= required_level
         };
-        // A new leader has not applied its voting decisions until it has applied all entries of earlier leaders, which may
+        // A new leader has not applied its member changes until it has applied all entries of earlier leaders, which may
         // raise the level. A new cluster may be about to append a raise. In both cases the operator should retry.
         let may_have_unapplied_level =
             !cx.has_applied_member_changes() || is_raising_initial_feature_level(cx);

@@ -10,7 +10,7 @@ use crate::base::id::{NodeId, PartitionId};
 pub struct MoveList {
     /// The first 100 moves. Those in progress come first.
     pub moves: Vec<Move>,
-    /// Number of further moves that the controller is working on, a few thousand at most. Moves that wait for it are not counted.
+    /// Number of further moves, in progress or waiting. It covers only the controller's current batch, a few thousand at most.
     pub omitted: usize,
 }
 

@@ -314,7 +314,9 @@ impl LoadedSegment {
         self.segment_header.is_valid_record_header(offset, header).then_some(header)
     }
 
-    /// Decodes the invalid record at `offset`, if its descriptor is intact and a damaged payload explains why it is invalid.
+    /// Decodes the invalid record at `offset`, if its seal confirms the descriptor.
+    ///
+    /// A record without a seal is returned unverified, if the damage seems to spare the descriptor.
     pub(super) fn decode_invalid_record(&self, offset: u64) -> Option<DecodedRecord> {
         let header = self.intact_record_header(offset)?;
         let decoded = self.decode_record(offset, header).ok()?;

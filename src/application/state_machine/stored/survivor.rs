@@ -115,7 +115,7 @@ impl DatabaseHandle {
                 return Ok(None);
             }
             engine.replay_position.jump_to(rows_revision);
-            // A `Raise` call upgrades the rows. If an interrupted start has made that call already, it is replayed.
+            // A `VersionRaised` call upgrades the rows. If an interrupted start has made that call already, it is replayed.
             let is_upgrade_journaled =
                 engine.next_journaled_call()?.is_some_and(|call| call.kind == CallKind::VersionRaised);
             if is_upgrade_journaled || engine.head_version() < context.version {
