@@ -219,9 +219,9 @@ impl Cluster {
         Err(Failure(format!("the nodes elected no leader within {START_TIMEOUT:?}")))
     }
 
-    /// Discards the changes that [`Cluster::next_soft_state_change`] has not returned yet.
-    pub fn discard_soft_state_changes(&mut self) {
-        while self.soft_state_receiver.try_recv().is_ok() {}
+    /// Like [`Cluster::next_soft_state_change`], but returns `None` instead of waiting.
+    pub fn try_next_soft_state_change(&mut self) -> Option<SoftStateChange> {
+        self.soft_state_receiver.try_recv().ok()
     }
 
     pub fn directory(&self) -> &Path {

@@ -125,8 +125,9 @@ async fn run(cluster: &mut Cluster, options: &Options) -> Result<(), Failure> {
     let workload = Workload::start(total_commands, options.clients, client, progress_bar.clone());
     // Each round kills a node halfway through its commands. Round 0 kills the leader.
     with_step_timeout("half of the commands", workload.wait_for_outcomes(options.commands / 2)).await?;
-    let failover = kill_leader(cluster, &first_leader, &progress_bar).await?;
-    let catch_up_time = restart_and_catch_up(cluster, &operator, first_leader.node).await?;
+    let leader = latest_leader(cluster, first_leader);
+    let failover = kill_leader(cluster, &leader, &progress_bar).await?;
+    let catch_up_time = restart_and_catch_up(cluster, &operator, leader.node).await?;
     let mut rng = system_entropy()?.stream("demo victims", 0);
     for round in 1..options.rounds {
         let round_midpoint = round * options.commands + options.commands / 2;
@@ -187,7 +188,6 @@ async fn kill_leader(
             survivors.push(address);
         }
     }
-    cluster.discard_soft_state_changes();
     cluster.kill(leader.node).await?;
     let killed_at = Instant::now();
     print_above_bar(progress_bar, &format!("killed node {}, the leader, with SIGKILL", leader.node));
@@ -207,6 +207,17 @@ struct ElectedLeader {
     node: u64,
     term: Term,
     observed_at: Instant,
+}
+
+/// Consumes the changes so far, and returns the last leader. On a busy host, it may no longer be `known_leader`.
+fn latest_leader(cluster: &mut Cluster, known_leader: ElectedLeader) -> ElectedLeader {
+    let mut leader = known_leader;
+    while let Some(SoftStateChange { node, soft_state, observed_at }) = cluster.try_next_soft_state_change() {
+        if soft_state.role == Role::Leader && soft_state.term > leader.term {
+            leader = ElectedLeader { node, term: soft_state.term, observed_at };
+        }
+    }
+    leader
 }
 
 async fn wait_for_leader_after_term(
