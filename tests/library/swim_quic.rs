@@ -45,7 +45,9 @@ async fn three() -> [SwimNode; 3] {
     let first = SwimNode::new(quick()).await.unwrap();
     let known_peers = peer(&first);
     let second = SwimNode::new(SwimConfig { known_peers: known_peers.clone(), ..quick() }).await.unwrap();
-    let third = SwimNode::new(SwimConfig { known_peers, ..quick() }).await.unwrap();
+    // A test binds this address again. An ephemeral port could be taken by then.
+    let third =
+        SwimNode::new(SwimConfig { known_peers, bind_addr: free_address(), ..quick() }).await.unwrap();
     let all = [first, second, third];
     until("all three know each other", 10, async || {
         live(&all[0]).await == 3 && live(&all[1]).await == 3 && live(&all[2]).await == 3
@@ -70,7 +72,8 @@ async fn members_discover_each_other_exchange_metadata_and_observe_departures() 
     second.leave().await.unwrap();
     let left = async { while events.recv().await.unwrap() != Event::Left(id) {} };
     timeout(Duration::from_secs(10), left).await.expect("a goodbye is heard");
-    assert_eq!(live(&first).await, 2);
+    // On a busy host, the third member may be a suspect for a moment.
+    until("the other two remain", 10, async || live(&first).await == 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

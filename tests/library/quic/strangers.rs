@@ -103,8 +103,8 @@ impl Cluster {
     /// Starts handshakes that never complete, since no answer arrives, until the node accepts no more of them.
     async fn is_crowded_by(&self, strangers: usize) {
         let deaf = proxy(self.address(), 0).await;
-        for _ in 0..strangers {
-            let stranger = self.stranger(Caller::Client);
+        let crowd: Vec<Stranger> = (0..strangers).map(|_| self.stranger(Caller::Client)).collect();
+        for stranger in crowd {
             tokio::spawn(async move { stranger.knock(deaf).await });
         }
         self.turns_away("crowd").await;
@@ -354,8 +354,8 @@ async fn connection_limit_rejects_clients_but_not_nodes() {
 async fn unfinished_handshakes_do_not_lock_out_other_peers() {
     let limits = ConnectionLimits { handshakes_max: 2, ..Default::default() };
     let cluster = Cluster::start(limits).await;
-    cluster.is_crowded_by(10).await;
     let honest = cluster.stranger(Caller::Client);
+    cluster.is_crowded_by(10).await;
     let connection = timeout(PATIENCE, honest.connect(cluster.address())).await.expect("in time");
     let connection = connection.expect("it showed that its address is its own");
     assert_eq!(
@@ -387,20 +387,18 @@ async fn operators_have_reserved_connections_when_the_client_limit_is_reached() 
 async fn validated_address_that_stalls_handshakes_is_blocked_temporarily() {
     let limits = ConnectionLimits { handshakes_max: 8, ..Default::default() };
     let cluster = Cluster::start(limits).await;
+    // Issuing a certificate syncs files, which can take longer than the block lasts.
+    let half_deaf_strangers = [(); 4].map(|()| cluster.stranger(Caller::Client));
+    let honest = cluster.stranger(Caller::Client);
     cluster.is_crowded_by(6).await;
-    for _ in 0..4 {
+    for stranger in half_deaf_strangers {
         // The only packet that gets through asks for the proof.
-        let stranger = cluster.stranger(Caller::Client);
         let half_deaf = proxy(cluster.address(), 1).await;
         tokio::spawn(async move { stranger.knock(half_deaf).await });
     }
     let refused = async {
         while cluster.turned_away("again") == 0 {
-            let _ = timeout(
-                Duration::from_millis(200),
-                cluster.stranger(Caller::Client).connect(cluster.address()),
-            )
-            .await;
+            let _ = timeout(Duration::from_millis(200), honest.connect(cluster.address())).await;
         }
     };
     let is_refused = timeout(PATIENCE, refused).await.is_ok();
