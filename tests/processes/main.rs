@@ -9,6 +9,8 @@ mod alerts;
 mod command_line;
 mod commands;
 #[cfg(target_os = "linux")]
+mod demo;
+#[cfg(target_os = "linux")]
 mod embedding;
 mod examples;
 mod failed_restore;
