@@ -317,8 +317,6 @@ async fn state_of_a_node_that_has_restored_a_snapshot_is_compared() -> Outcome {
         cluster.client(1).propose("command".into()).await?;
     }
     cluster.restart(2).await?;
-    // Without node 2 there is no quorum, so a leader that has appended the command may step down.
-    cluster.wait_ready().await?;
     cluster.client(1).propose("command".into()).await?;
     let result = cluster.shutdown().await;
     assert_matches!(result, Err(TestClusterError::Diverged { what, .. }) if what.contains("another state"));
