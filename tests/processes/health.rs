@@ -50,7 +50,11 @@ fn script_can_wait_until_a_failure_is_tolerated() {
     site.run(1);
     site.command(1, &["topic", "create", "thin", "--partitions", "1", "--replicas", "1"]);
     site.command(1, &["health"]);
-    let (code, view) = health(&site, 1, &["--tolerates", "1"]);
+    // A node without partitions is ready before the controller has unfenced it. Until then, the view names the quorum instead.
+    let (code, view) = until("the restarted node to be unfenced", || {
+        let (code, view) = health(&site, 1, &["--tolerates", "1"]);
+        (!view.contains("fenced")).then_some((code, view))
+    });
     assert!(code == Some(1) && view.contains("topic \"thin\""), "{view}");
 }
 
