@@ -1,28 +1,50 @@
 //! The demo on a host that disturbs it. The quick tier runs the undisturbed one.
 
-use std::time::Duration;
+use std::process::Command;
 
 use crate::commands::{Beside, send_signal};
 
-/// Longer than the longest default election timeout.
-const PAUSE: Duration = Duration::from_secs(2);
-
-/// Method: the first leader is paused as soon as the demo names it, so the others elect a new one before the kill.
+/// Method: the first leader is paused from when the demo names it until the kill, so the others must elect a new one.
 #[test]
 fn demo_kills_the_current_leader_after_an_early_election() {
     let mut demo = Beside::start(&["demo", "--commands", "40000", "--records", "0"]);
-    let first_leader = loop {
-        if let Some((node, _term)) = demo.line().split_once(" leads term ") {
-            break node.replace("node ", "node-");
-        }
-    };
-    let process = child_with_argument(demo.process.id(), &first_leader);
-    send_signal(process, "-STOP");
-    std::thread::sleep(PAUSE);
-    send_signal(process, "-CONT");
+    let first_leader = next_node_between(&demo, "node ", " leads term ");
+    let process = child_with_argument(demo.process.id(), &format!("node-{first_leader}"));
+    let paused_leader = Paused::new(process);
+    let killed_node = next_node_between(&demo, "killed node ", ", the leader");
+    assert_ne!(killed_node, first_leader);
+    drop(paused_leader);
 
     let output: Vec<String> = demo.lines.iter().collect();
     assert_eq!(demo.ends(), Some(0), "{output:#?}");
+}
+
+/// A paused process. Dropping this resumes it, so that a failed test leaves no paused process behind.
+struct Paused(u32);
+
+impl Paused {
+    fn new(process: u32) -> Paused {
+        send_signal(process, "-STOP");
+        Paused(process)
+    }
+}
+
+impl Drop for Paused {
+    fn drop(&mut self) {
+        // The process may have been killed meanwhile.
+        let _ = Command::new("kill").args(["-CONT", &self.0.to_string()]).status();
+    }
+}
+
+/// Waits for a line that has a node's ID between `prefix` and `suffix`, and returns that ID.
+fn next_node_between(demo: &Beside, prefix: &str, suffix: &str) -> u64 {
+    loop {
+        if let Some(rest) = demo.line().strip_prefix(prefix)
+            && let Some((node, _)) = rest.split_once(suffix)
+        {
+            return node.parse().expect("a node ID");
+        }
+    }
 }
 
 /// Returns the ID of the child of `parent` whose command line contains `argument`.
