@@ -72,8 +72,7 @@ async fn members_discover_each_other_exchange_metadata_and_observe_departures() 
     second.leave().await.unwrap();
     let left = async { while events.recv().await.unwrap() != Event::Left(id) {} };
     timeout(Duration::from_secs(10), left).await.expect("a goodbye is heard");
-    // On a busy host, the third member may be a suspect for a moment.
-    until("the other two remain", 10, async || live(&first).await == 2).await;
+    assert_eq!(live(&first).await, 2);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
