@@ -4,17 +4,12 @@
 //! write, as an [`OperationKind::WriteWhileIdle`], instead of handing it to the storage thread. A busy node must not do so: reads
 //! would wait behind the sync, and concurrent writes would no longer be pipelined.
 
-use core::time::Duration;
-
 use super::storage_thread::OperationKind;
-use crate::base::time::Instant;
 use crate::node::{Input, Lane, Message, Output, Request, StoreTask, WriteBatch};
 use crate::raft::{Body, Indexes};
 
 /// Number of write batches for which a node counts as busy after a read, partition traffic or concurrent proposals.
 const BUSY_BATCH_COUNT: u8 = 4;
-/// Time after which the node no longer counts as busy, however few batches there were.
-const BUSY_DURATION_MAX: Duration = Duration::from_millis(10);
 /// Maximum number of Raft entries in a short batch. Even with one proposal at a time, the slower of two followers often
 /// receives two entries at once.
 const SHORT_BATCH_ENTRIES_MAX: usize = 2;
@@ -26,8 +21,6 @@ const SHORT_BATCH_ENTRY_BYTES_MAX: usize = 16 * 1024;
 pub(crate) struct IdleDetector {
     /// Number of further batches for which the node counts as busy.
     busy_batches_left: u8,
-    /// Time at which the node stops counting as busy, even if batches are left.
-    busy_until: Instant,
     /// Kind of the write that `on_output` has just seen, until `take_kind_of` gets that write as a task.
     pending_write_kind: Option<OperationKind>,
 }
@@ -36,12 +29,7 @@ impl IdleDetector {
     /// Records an input that the node is about to handle.
     ///
     /// `raft_indexes` returns the indexes of the node's log, or `None` if it has none. It is called only for a proposal.
-    pub(super) fn on_input(
-        &mut self,
-        now: Instant,
-        input: &Input,
-        raft_indexes: impl FnOnce() -> Option<Indexes>,
-    ) {
+    pub(super) fn on_input(&mut self, input: &Input, raft_indexes: impl FnOnce() -> Option<Indexes>) {
         // A proposal is concurrent if an earlier one is not committed yet. Without indexes, assume so.
         let has_uncommitted_entries = || match raft_indexes() {
             Some(indexes) => indexes.commit < indexes.last,
@@ -58,14 +46,13 @@ impl IdleDetector {
         };
         if is_busy {
             self.busy_batches_left = BUSY_BATCH_COUNT;
-            self.busy_until = now + BUSY_DURATION_MAX;
         }
     }
 
     /// Records an output that the node is about to return.
-    pub(super) fn on_output(&mut self, now: Instant, output: &Output) {
+    pub(super) fn on_output(&mut self, output: &Output) {
         if let Output::Write(batch) = output {
-            let is_idle = self.count_batch_and_predict_idle(now, batch);
+            let is_idle = self.count_batch_and_predict_idle(batch);
             self.pending_write_kind =
                 Some(if is_idle { OperationKind::WriteWhileIdle } else { OperationKind::Write });
         }
@@ -81,12 +68,12 @@ impl IdleDetector {
     }
 
     /// Counts a batch, and returns whether the node will probably be idle until it is durable.
-    fn count_batch_and_predict_idle(&mut self, now: Instant, batch: &WriteBatch) -> bool {
+    fn count_batch_and_predict_idle(&mut self, batch: &WriteBatch) -> bool {
         let is_short = (1..=SHORT_BATCH_ENTRIES_MAX).contains(&batch.entries.len())
             && batch.entries.iter().all(|entry| entry.length() <= SHORT_BATCH_ENTRY_BYTES_MAX);
         let has_partition_writes = !batch.logs.is_empty();
         let has_other_changes = batch.snapshot.is_some() || batch.compact.is_some() || has_partition_writes;
-        let was_busy = self.busy_batches_left > 0 && now < self.busy_until;
+        let was_busy = self.busy_batches_left > 0;
         self.busy_batches_left = self.busy_batches_left.saturating_sub(1);
         is_short && !has_other_changes && !was_busy
     }
@@ -119,10 +106,8 @@ mod tests {
         let commit = LogIndex::new(7);
         let last = LogIndex::new(7 + uncommitted);
         let mut detector = IdleDetector::default();
-        detector.on_input(Instant::ORIGIN, input, || {
-            Some(Indexes { last, persisted: last, commit, applied: commit })
-        });
-        (0..100).find(|_| detector.count_batch_and_predict_idle(Instant::ORIGIN, &batch(1, 10)))
+        detector.on_input(input, || Some(Indexes { last, persisted: last, commit, applied: commit }));
+        (0..100).find(|_| detector.count_batch_and_predict_idle(&batch(1, 10)))
     }
 
     #[test]
@@ -143,26 +128,12 @@ mod tests {
     }
 
     #[test]
-    fn occasional_request_does_not_keep_a_quiet_node_busy() {
-        let input =
-            Input::Request { id: RequestId::new(1), from: Caller::Operator, request: Request::Status };
-        let mut detector = IdleDetector::default();
-        detector.on_input(Instant::ORIGIN, &input, || None);
-        assert!(
-            !detector.count_batch_and_predict_idle(Instant::ORIGIN + BUSY_DURATION_MAX / 2, &batch(1, 10))
-        );
-        assert!(detector.count_batch_and_predict_idle(Instant::ORIGIN + BUSY_DURATION_MAX, &batch(1, 10)));
-    }
-
-    #[test]
     fn node_does_not_wait_for_a_large_batch() {
         assert!(
-            !IdleDetector::default()
-                .count_batch_and_predict_idle(Instant::ORIGIN, &batch(SHORT_BATCH_ENTRIES_MAX + 1, 10))
+            !IdleDetector::default().count_batch_and_predict_idle(&batch(SHORT_BATCH_ENTRIES_MAX + 1, 10))
         );
         assert!(
-            !IdleDetector::default()
-                .count_batch_and_predict_idle(Instant::ORIGIN, &batch(1, SHORT_BATCH_ENTRY_BYTES_MAX + 1))
+            !IdleDetector::default().count_batch_and_predict_idle(&batch(1, SHORT_BATCH_ENTRY_BYTES_MAX + 1))
         );
     }
 }

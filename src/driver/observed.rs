@@ -99,7 +99,7 @@ impl<S: StateMachine, O: Observer<S>> ObservedNode for Observed<S, O> {
         // Some inputs are hidden from observers, such as the result of a task that does not change the node.
         if let Some(observable_input) = input.observed() {
             observer.input(now, observable_input);
-            idle_detector.on_input(now, observable_input, || node.indexes());
+            idle_detector.on_input(observable_input, || node.indexes());
         }
         node.handle(now, input);
     }
@@ -114,7 +114,7 @@ impl<S: StateMachine, O: Observer<S>> ObservedNode for Observed<S, O> {
         let (node, observer) = self.node_and_observer();
         node.poll_observed(|output| {
             observer.output(now, output);
-            idle_detector.on_output(now, output);
+            idle_detector.on_output(output);
         })
     }
 

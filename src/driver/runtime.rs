@@ -18,7 +18,7 @@
 //!
 //! The standby thread wakes up once per `TAKEOVER_DELAY` while there are such writes, and not at all otherwise.
 //!
-//! The primary thread writes only if the node has served no reads, records or concurrent writes for 10 ms or four
+//! The primary thread writes only if the node has served no reads, records or concurrent writes for four
 //! batches (see `idle_detector`), and not after two consecutive syncs above 2 ms (see `storage_thread`).
 #![expect(clippy::disallowed_types, reason = "a thread is blocked in real time")]
 

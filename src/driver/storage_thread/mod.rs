@@ -161,7 +161,7 @@ impl<T: Operation> StorageThread<T> {
     pub(super) fn submit(&self, kind: OperationKind, operation: T) {
         let mut state = self.shared.state();
         let may_write_inline = kind == OperationKind::WriteWhileIdle
-            && state.store.as_ref().is_some_and(MaintainedStore::is_fast);
+            && state.store.as_ref().is_some_and(MaintainedStore::suits_inline_write);
         state.queue.push(kind, operation);
         drop(state);
         let shared = Arc::clone(&self.shared);
@@ -231,8 +231,6 @@ impl<T: Operation> Shared<T> {
         let state = self.state();
         let is_only_operation = state.queue.len() == 1
             && state.queue.writes.front().is_some_and(|write| write.kind == OperationKind::WriteWhileIdle);
-        let had_no_maintenance =
-            state.store.as_ref().is_some_and(|store| store.next_maintenance_at.is_none());
         let result = if is_only_operation {
             self.perform_next(state)
         } else {
@@ -240,12 +238,7 @@ impl<T: Operation> Shared<T> {
             None
         };
         let state = self.state();
-        // Without maintenance to do, the storage thread sleeps without a timeout. So it must be woken if the write has made
-        // maintenance due.
-        let has_new_maintenance = had_no_maintenance
-            && state.store.as_ref().is_some_and(|store| store.next_maintenance_at.is_some());
-        let must_wake_storage_thread =
-            !state.queue.is_empty() || state.is_handle_dropped || has_new_maintenance;
+        let must_wake_storage_thread = !state.queue.is_empty() || state.is_handle_dropped;
         drop(state);
         if must_wake_storage_thread {
             self.wakeup.notify_one();
@@ -285,8 +278,10 @@ struct MaintainedStore {
 }
 
 impl MaintainedStore {
-    fn is_fast(&self) -> bool {
-        self.consecutive_slow_writes < SLOW_WRITE_THRESHOLD
+    /// Returns whether an inline write saves time. After a pause it does not: the storage thread then sleeps without a timeout, and
+    /// must be woken in any case, to schedule the maintenance that follows the write.
+    fn suits_inline_write(&self) -> bool {
+        self.next_maintenance_at.is_some() && self.consecutive_slow_writes < SLOW_WRITE_THRESHOLD
     }
 
     /// Performs the `queued` operation, or a step of maintenance if it is `None`.

@@ -205,24 +205,17 @@ impl Storage for Reporting {
 }
 
 #[test]
-fn write_after_a_pause_runs_on_the_runtime_and_is_followed_by_maintenance() {
+fn write_after_a_pause_is_followed_by_maintenance() {
     let test = async {
         let (sender, mut reports) = mpsc::unbounded_channel();
         let mut disk = ThreadDisk::start(Reporting(sender)).unwrap();
         let mut next =
             async || tokio::time::timeout(Duration::from_secs(30), reports.recv()).await.unwrap().unwrap();
         assert_eq!(next().await, "tidy");
-        // The storage thread takes a write that arrives before it has fallen asleep.
-        for _ in 0..100 {
-            tokio::time::sleep(MAINTENANCE_DELAY).await;
-            disk.submit_while_idle(WriteBatch::default());
-            let writer = next().await;
-            assert_eq!(next().await, "tidy");
-            if writer == "rivven node" {
-                return;
-            }
-        }
-        panic!("the runtime's thread performs no write");
+        tokio::time::sleep(MAINTENANCE_DELAY).await;
+        disk.submit_while_idle(WriteBatch::default());
+        assert_eq!(next().await, "rivven storage");
+        assert_eq!(next().await, "tidy");
     };
     run_dedicated(test).unwrap();
 }
