@@ -139,47 +139,21 @@ impl Frame {
 
     /// Appends the frame to `bytes`. Fails, and leaves `bytes` unchanged, if the body is longer than `body_bytes_max`.
     pub(crate) fn encode_into(&self, bytes: &mut Vec<u8>, body_bytes_max: usize) -> Result<(), WireError> {
-        let frame_start = bytes.len();
-        // The header is filled in once the body is known.
-        bytes.extend_from_slice(&[0; HEADER_BYTES]);
-        let kind = match self {
-            Frame::Message(message) => {
-                codec::encode_into(message, bytes);
-                KIND_MESSAGE
-            }
+        match self {
+            Frame::Message(message) => encode_frame(KIND_MESSAGE, message, bytes, body_bytes_max),
             Frame::Request { id, request } => {
-                codec::encode_into(&(id, request), bytes);
-                KIND_REQUEST
+                encode_frame(KIND_REQUEST, &(id, request), bytes, body_bytes_max)
             }
-            Frame::Reply { id, reply } => {
-                codec::encode_into(&(id, reply), bytes);
-                KIND_REPLY
-            }
-        };
-        let (mut header, body) = bytes[frame_start..].split_at_mut(HEADER_BYTES);
-        let length = body.len();
-        let length_field = match u32::try_from(length) {
-            Ok(length_field) if length <= body_bytes_max => length_field,
-            Ok(_) | Err(_) => {
-                bytes.truncate(frame_start);
-                return Err(WireError::TooLong { length });
-            }
-        };
-        let reserved = 0;
-        header.put_u8(VERSION);
-        header.put_u8(kind);
-        header.put_u16_le(reserved);
-        header.put_u32_le(length_field);
-        header.put_u32_le(checksum(body));
-        Ok(())
+            Frame::Reply { id, reply } => encode_frame(KIND_REPLY, &(id, reply), bytes, body_bytes_max),
+        }
     }
 
     /// Returns the capacity to reserve for the body. It is exact for a request or a reply, and an estimate for a message,
     /// because measuring a message with many entries takes longer than growing the buffer.
-    pub(crate) fn estimated_body_bytes(&self) -> usize {
+    fn estimated_body_bytes(&self) -> usize {
         match self {
             Frame::Request { id, request } => codec::encoded_length(&(id, request)),
-            Frame::Reply { id, reply } => codec::encoded_length(&(id, reply)),
+            Frame::Reply { id, reply } => reply_body_bytes(*id, reply),
             Frame::Message(Message::Raft(message)) => MESSAGE_BASE_BYTES + message.estimated_entries_bytes(),
             Frame::Message(_) => MESSAGE_BASE_BYTES,
         }
@@ -201,6 +175,45 @@ impl Frame {
         };
         Ok(Some(frame))
     }
+}
+
+/// Returns the length of the body of a [`Frame::Reply`].
+pub(crate) fn reply_body_bytes(id: u64, reply: &Reply) -> usize {
+    codec::encoded_length(&(id, reply))
+}
+
+/// Appends a [`Frame::Reply`] to `bytes`, without moving the reply into a frame.
+#[cfg(feature = "quic-base")]
+pub(crate) fn encode_reply(id: u64, reply: &Reply, bytes: &mut Vec<u8>) -> Result<(), WireError> {
+    encode_frame(KIND_REPLY, &(&id, reply), bytes, FRAME_BYTES_MAX)
+}
+
+fn encode_frame(
+    kind: u8,
+    body: &impl Serialize,
+    bytes: &mut Vec<u8>,
+    body_bytes_max: usize,
+) -> Result<(), WireError> {
+    let frame_start = bytes.len();
+    // The header is filled in once the body is known.
+    bytes.extend_from_slice(&[0; HEADER_BYTES]);
+    codec::encode_into(body, bytes);
+    let (mut header, body) = bytes[frame_start..].split_at_mut(HEADER_BYTES);
+    let length = body.len();
+    let length_field = match u32::try_from(length) {
+        Ok(length_field) if length <= body_bytes_max => length_field,
+        Ok(_) | Err(_) => {
+            bytes.truncate(frame_start);
+            return Err(WireError::TooLong { length });
+        }
+    };
+    let reserved = 0;
+    header.put_u8(VERSION);
+    header.put_u8(kind);
+    header.put_u16_le(reserved);
+    header.put_u32_le(length_field);
+    header.put_u32_le(checksum(body));
+    Ok(())
 }
 
 /// Decodes the first frame in `buffer` and removes it. An incomplete frame stays in the buffer.

@@ -16,19 +16,21 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::audit::AuditLog;
+use super::batch::{Callback, Replier};
 use super::callers::Callers;
-use super::handle::reject_unhandled;
 use super::idle_detector::IdleDetector;
 use super::observed::{ObservedNode, Teardown};
+use super::queue::{Item, QueueReceiver, needs_announcement};
 use super::storage_thread::OperationKind;
 use super::timer::{Due, Timer};
 use super::workers::Workers;
 use super::{Clock, DriverError, Inbound, Transport};
+use crate::application::access::Sender;
 use crate::base::id::{NodeId, PeerName};
 use crate::base::time::Instant;
-use crate::node::{Input, Lane, Message, NodeInput, NodeOutput, Peer};
+use crate::node::{Caller, Input, Lane, Message, NodeInput, NodeOutput, Peer, Request};
 
-/// Maximum number of inputs that are passed to the node before it is drained.
+/// Number of inputs after which the node is drained. Each request of a batch counts as one.
 const INPUTS_PER_DRAIN: usize = 1024;
 /// Time for which a stopping node waits for its disk. Together with the graceful shutdown, it stays below the 30 s after
 /// which a supervisor usually kills the process.
@@ -41,7 +43,9 @@ pub(crate) struct EventLoop<N: ?Sized, C, T, W> {
     /// The node with its observer. It is dropped after the workers, because the observer may own the data directory.
     node: Box<N>,
     /// Queue of the callers' requests. It also has the transport's inputs, unless they have a separate queue.
-    inbox: mpsc::Receiver<Inbound>,
+    inbox: QueueReceiver,
+    /// The sender that was last announced to the node, which attributes the following requests to it.
+    announced_sender: Option<Sender>,
     /// The separate queue of the transport's inputs, which has priority over the inbox. If there is none, this one is closed.
     pub(crate) transport_inputs: mpsc::Receiver<Inbound>,
     clock: C,
@@ -85,7 +89,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
         clock: C,
         mut transport: T,
         workers: W,
-        inbox: mpsc::Receiver<Inbound>,
+        inbox: QueueReceiver,
     ) -> EventLoop<N, C, T, W> {
         transport.set_policy(node.policy());
         // Dropping the sender closes this placeholder. The owner may replace it with a separate queue.
@@ -96,6 +100,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
             transport,
             workers,
             inbox,
+            announced_sender: None,
             transport_inputs: closed_queue,
             cached_now: clock.now(),
             callers: Callers::new(clock.now()),
@@ -110,7 +115,7 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
     /// Sets the callback that adds facts about the node's directory and transport to its health reports.
     #[cfg(feature = "quic-base")]
     pub(crate) fn set_host_describer(&mut self, describe: super::callers::HostDescriber) {
-        self.callers.host_describer = Some(describe);
+        self.callers.host.describer = Some(describe);
     }
 
     /// See [`Driver::run_until`](super::Driver::run_until).
@@ -130,9 +135,6 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
             }
         }
         self.inbox.close();
-        while let Ok(inbound) = self.inbox.try_recv() {
-            reject_unhandled(inbound);
-        }
         self.callers.drop_pending_requests();
         self.tear_down_node();
         self.transport.close().await;
@@ -174,9 +176,9 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
             tokio::select! {
                 biased;
                 result = self.workers.next_result() => self.handle_worker_result(result)?,
-                inbound = next_inbound(&mut self.transport_inputs, &mut self.inbox) => {
-                    let Some(inbound) = inbound else { break };
-                    self.handle_inbound_batch(inbound)?;
+                item = next_item(&mut self.transport_inputs, &mut self.inbox) => {
+                    let Some(item) = item else { break };
+                    self.handle_queued_items(item)?;
                 }
                 reason = self.transport.failed() => return Err(DriverError::Disconnected(reason)),
                 () = timer.wait(due) => {}
@@ -186,38 +188,64 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
         Ok(())
     }
 
-    /// Passes `first` and the inputs queued after it to the node, up to [`INPUTS_PER_DRAIN`] in all.
-    fn handle_inbound_batch(&mut self, first: Inbound) -> Result<(), DriverError> {
-        // The transport gets at most half of a batch, so that peers cannot starve callers.
+    /// Passes `first` and the items queued after it to the node, until it has had [`INPUTS_PER_DRAIN`] inputs.
+    fn handle_queued_items(&mut self, first: Item) -> Result<(), DriverError> {
+        // The transport gets at most half of them, so that peers cannot starve callers.
         let mut transport_input_budget = self.transport_inputs.len().min(INPUTS_PER_DRAIN / 2);
-        self.handle_inbound(first)?;
-        for _ in 1..INPUTS_PER_DRAIN {
+        let mut input_count = self.handle_item(first)?;
+        while input_count < INPUTS_PER_DRAIN {
             let queued = if transport_input_budget > 0 {
                 transport_input_budget -= 1;
-                self.transport_inputs.try_recv().or_else(|_| self.inbox.try_recv())
+                self.transport_inputs.try_recv().ok().map(Item::Single).or_else(|| self.inbox.try_recv())
             } else {
                 self.inbox.try_recv()
             };
-            let Ok(inbound) = queued else { break };
-            self.handle_inbound(inbound)?;
+            let Some(item) = queued else { break };
+            input_count += self.handle_item(item)?;
         }
         Ok(())
     }
 
-    fn handle_inbound(&mut self, inbound: Inbound) -> Result<(), DriverError> {
-        match inbound {
-            Inbound::Input(input) => self.handle_input(input),
-            Inbound::Request { from, request, reply_to } => {
-                let now = self.clock.now();
-                let id = self.callers.register_request(now, from, &request, reply_to);
-                self.handle_input_at(now, Input::Request { id, from, request }.into())
+    /// Passes an item to the node, and returns the number of inputs that it counts as.
+    fn handle_item(&mut self, item: Item) -> Result<usize, DriverError> {
+        match item {
+            Item::Batch(batch, _room) => {
+                if needs_announcement(self.announced_sender, batch.sender) {
+                    self.announced_sender = Some(batch.sender);
+                    self.handle_input(Input::sender(batch.sender))?;
+                }
+                let request_count = batch.requests.len();
+                self.handle_requests(batch.sender.principal.role(), batch.requests, batch.replier)?;
+                return Ok(request_count);
             }
-            Inbound::Shutdown => {
+            Item::Single(Inbound::Request { from, request, reply_to }) => {
+                self.handle_requests(from, vec![request], Callback::boxed(reply_to))?;
+            }
+            Item::Single(Inbound::Input(input)) => {
+                if let Some(sender) = input.announced_sender() {
+                    self.announced_sender = Some(sender);
+                }
+                self.handle_input(input)?;
+            }
+            Item::Single(Inbound::Shutdown) => {
                 tracing::info!("the node is shutting down");
                 self.is_shutting_down = true;
-                self.handle_input(Input::Leave)
+                self.handle_input(Input::Leave)?;
             }
         }
+        Ok(1)
+    }
+
+    fn handle_requests(
+        &mut self,
+        from: Caller,
+        requests: Vec<Request>,
+        replier: Box<dyn Replier>,
+    ) -> Result<(), DriverError> {
+        let now = self.clock.now();
+        self.cached_now = now;
+        let first_id = self.callers.register_batch(now, from, &requests, replier);
+        catch_panic(|| self.node.handle_requests(now, first_id, from, requests, &mut self.idle_detector))
     }
 
     /// Passes the result of a worker to the node.
@@ -288,11 +316,12 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
                 Some(NodeOutput::Job(job)) => self.workers.start_job(job),
                 Some(NodeOutput::ReadWallClock) => self.handle_input(Input::WallClock(self.clock.wall()))?,
                 Some(NodeOutput::Event(event)) => {
-                    self.callers.on_event(self.cached_now, self.node.config().id, &event);
+                    self.callers.host.on_event(self.cached_now, self.node.config().id, &event);
                     self.node.log_event(&event, &self.audit);
                 }
                 // The node has handled all inputs so far.
                 Some(NodeOutput::Settled) => {
+                    self.callers.flush_replies();
                     let now = self.clock.now();
                     self.callers.on_settled(now, &mut *self.node);
                     self.node.observe_outputs_drained(now);
@@ -323,15 +352,15 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
     }
 }
 
-/// Waits for a message in either queue. Returns `None` when the inbox is closed.
-async fn next_inbound(
+/// Waits for an item in either queue. Returns `None` when the inbox is closed.
+async fn next_item(
     transport_inputs: &mut mpsc::Receiver<Inbound>,
-    inbox: &mut mpsc::Receiver<Inbound>,
-) -> Option<Inbound> {
+    inbox: &mut QueueReceiver,
+) -> Option<Item> {
     tokio::select! {
         biased;
-        Some(input) = transport_inputs.recv() => Some(input),
-        inbound = inbox.recv() => inbound,
+        Some(input) = transport_inputs.recv() => Some(Item::Single(input)),
+        item = inbox.recv() => item,
     }
 }
 

@@ -1,24 +1,18 @@
-//! The queues through which other tasks reach a node.
+//! The handle through which other tasks reach a node.
 //!
-//! A queued request names only the role of its caller. The caller's full identity, its [`Sender`], is *announced* by a
-//! separate input before the request, and holds for all requests until the next announcement. The lineage of a peer's
-//! message, which identifies the cluster of that peer, is announced in the same way.
+//! The lineage of a peer's message, which identifies the cluster of that peer, is *announced* by a separate input before the
+//! message. It holds for all messages until the next announcement.
 
 use core::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 
-use super::audit::{AuditLog, RequestSource};
+use super::audit::{AuditLog, AuditedRequest, RequestSource};
+use super::batch::RequestBatch;
+use super::queue::{QUEUE_CAPACITY, QueueSender};
 use crate::application::access::Sender;
-use crate::base::primitives::lock;
-use crate::node::{Caller, Input, Rejection, Reply, Request};
-
-/// Capacity of a queue to the node's task. Sending waits while it is full.
-const INBOX_CAPACITY: usize = 1024;
-/// Maximum number of callers that wait for a slot in the inbox. The rest wait for a permit first. This bounds the number of
-/// requests that a peer's message has to wait behind, if such messages have no separate queue.
-const WAITING_CALLERS_MAX: usize = 256;
+use crate::node::{Caller, Input, Reply, Request};
 
 /// A callback that receives the reply to one request. It runs on the node's task, so it must not block.
 pub type ReplyTo = Box<dyn FnOnce(Reply) + Send>;
@@ -43,16 +37,13 @@ pub enum Inbound {
 /// A cloneable handle that sends inputs and requests to a node's task. [`inbox`] creates it.
 #[derive(Clone)]
 pub struct Handle {
-    inbox: mpsc::Sender<Inbound>,
+    /// Queue for the requests of callers.
+    inbox: QueueSender,
     /// Queue for the transport's inputs. It is the inbox unless `separate_inputs` was called.
     transport_inputs: mpsc::Sender<Inbound>,
-    /// One permit for each caller that may wait for a slot in the queue.
-    caller_permits: Arc<Semaphore>,
-    /// The last sender that was announced in the inbox. The node attributes each request to the last announced sender.
-    announced_sender: Arc<Mutex<Option<Sender>>>,
     /// The last lineage that was announced in the queue for the transport's inputs.
     #[cfg(feature = "quic-base")]
-    announced_lineage: Arc<Mutex<Option<crate::node::Lineage>>>,
+    announced_lineage: Arc<std::sync::Mutex<Option<crate::node::Lineage>>>,
     audit: Arc<AuditLog>,
     /// When the certificates of the connected callers expire.
     #[cfg(feature = "quic-base")]
@@ -64,28 +55,37 @@ pub struct Handle {
 /// Give the handle to the transport and to local callers, and the receiver to [`Driver::new`](super::Driver::new).
 #[must_use]
 pub fn inbox() -> (Handle, mpsc::Receiver<Inbound>) {
-    let (queue_sender, queue_receiver) = mpsc::channel(INBOX_CAPACITY);
-    let handle = Handle {
-        transport_inputs: queue_sender.clone(),
-        inbox: queue_sender,
-        caller_permits: Arc::new(Semaphore::new(WAITING_CALLERS_MAX)),
-        announced_sender: Arc::default(),
-        #[cfg(feature = "quic-base")]
-        announced_lineage: Arc::default(),
-        audit: Arc::default(),
-        #[cfg(feature = "quic-base")]
-        certificate_expiries: super::expiries::Expiries::default(),
-    };
-    (handle, queue_receiver)
+    let (queue_sender, queue_receiver) = mpsc::channel(QUEUE_CAPACITY);
+    (Handle::new(queue_sender.clone().into(), queue_sender), queue_receiver)
+}
+
+/// Like [`inbox`], with a queue of batches for the requests, and a separate one for the transport's inputs.
+#[cfg(feature = "quic-base")]
+pub(crate) fn batched_inbox() -> (Handle, super::queue::QueueReceiver, mpsc::Receiver<Inbound>) {
+    let (batch_sender, batch_receiver) = super::queue::batch_queue();
+    let (input_sender, input_receiver) = mpsc::channel(QUEUE_CAPACITY);
+    (Handle::new(batch_sender, input_sender), batch_receiver, input_receiver)
 }
 
 impl Handle {
+    fn new(inbox: QueueSender, transport_inputs: mpsc::Sender<Inbound>) -> Handle {
+        Handle {
+            inbox,
+            transport_inputs,
+            #[cfg(feature = "quic-base")]
+            announced_lineage: Arc::default(),
+            audit: Arc::default(),
+            #[cfg(feature = "quic-base")]
+            certificate_expiries: super::expiries::Expiries::default(),
+        }
+    }
+
     /// Creates a separate queue for [`Handle::input`], so that peer messages never wait behind client requests.
     ///
     /// This affects this handle and its later clones. Pass the receiver to [`Driver::with_inputs`](super::Driver::with_inputs).
     #[must_use]
     pub fn separate_inputs(&mut self) -> mpsc::Receiver<Inbound> {
-        let (queue_sender, queue_receiver) = mpsc::channel(INBOX_CAPACITY);
+        let (queue_sender, queue_receiver) = mpsc::channel(QUEUE_CAPACITY);
         self.transport_inputs = queue_sender;
         queue_receiver
     }
@@ -109,7 +109,7 @@ impl Handle {
         let Ok(mut slots) = self.transport_inputs.reserve_many(2).await else { return };
         let mut send = |input| slots.next().expect("two slots are reserved").send(Inbound::Input(input));
         // The lock keeps other messages from coming between an announcement and its message.
-        let mut announced_lineage = lock(&self.announced_lineage);
+        let mut announced_lineage = crate::base::primitives::lock(&self.announced_lineage);
         if *announced_lineage != lineage {
             *announced_lineage = lineage;
             send(Input::peer_lineage(local_id, lineage));
@@ -134,9 +134,9 @@ impl Handle {
         reply_to: ReplyTo,
     ) {
         let source = self.audit_source(sender, address);
-        let unsent_request = self.enqueue_audited(&source, request, reply_to).await;
+        let batch = self.audited_batch_of_one(&source, request, reply_to).await;
         // If the node has stopped, this drops `reply_to` without calling it.
-        drop(unsent_request);
+        drop(self.inbox.send(batch).await);
     }
 
     /// Returns the origin under which the audit log records the requests of this sender.
@@ -152,67 +152,49 @@ impl Handle {
         request: Request,
         reply_to: impl FnOnce(Reply) + Send + 'static,
     ) {
-        if let Some(unsent_request) = self.enqueue_audited(source, request, reply_to).await {
-            reject_unhandled(unsent_request);
+        let batch = self.audited_batch_of_one(source, request, reply_to).await;
+        self.submit_batch(batch).await;
+    }
+
+    /// Returns the maximum number of requests in a batch.
+    #[cfg(feature = "quic-base")]
+    pub(crate) fn batch_length_max(&self) -> usize {
+        self.inbox.batch_length_max()
+    }
+
+    /// Like [`submit_or_reject`](Handle::submit_or_reject), for requests whose replier writes the audit log itself.
+    #[cfg(feature = "quic-base")]
+    pub(crate) async fn submit_batch(&self, batch: RequestBatch) {
+        if let Some(unsent_batch) = self.inbox.send(batch).await {
+            unsent_batch.reject_unhandled();
         }
     }
 
-    /// Queues a request, and passes its reply through the audit log. Returns the unsent request if the node has stopped.
-    async fn enqueue_audited(
+    /// Returns a batch that passes the reply to `request` through the audit log.
+    async fn audited_batch_of_one(
         &self,
         source: &Arc<RequestSource>,
         request: Request,
         reply_to: impl FnOnce(Reply) + Send + 'static,
-    ) -> Option<Inbound> {
+    ) -> RequestBatch {
         let mut audited_request = source.begin_audit(&request);
-        if let Some((lookup_request, topic_names)) = audited_request.prepare_topic_lookup(&request) {
-            // The audit log shows the names of topics, and the request has only their IDs.
-            let store_names: ReplyTo = Box::new(move |reply| topic_names.on_reply(&reply));
-            // The lookup is the driver's own request, so it is neither audited nor sent under the caller's name.
-            self.enqueue(&Sender::from(Caller::Operator), lookup_request, store_names).await;
+        if audited_request.is_privileged() {
+            self.look_up_topics(&mut audited_request, &request).await;
         }
-        let audit_and_reply: ReplyTo = Box::new(move |reply| {
+        RequestBatch::of_one(source.sender, request, move |reply| {
             audited_request.log_reply(&reply);
             reply_to(reply);
-        });
-        self.enqueue(&source.sender, request, audit_and_reply).await
+        })
     }
 
-    /// Queues a request, after an announcement of its sender if needed. Returns the unsent request if the node has stopped.
-    async fn enqueue(&self, sender: &Sender, request: Request, reply_to: ReplyTo) -> Option<Inbound> {
-        let role = sender.principal.role();
-        let inbound = Inbound::Request { from: role, request, reply_to };
-        // Usually the queue has a free slot, and the sender is announced already.
-        if let Ok(slot) = self.inbox.try_reserve() {
-            let announced_sender = lock(&self.announced_sender);
-            if announced_sender.as_ref() == Some(sender) {
-                slot.send(inbound);
-                return None;
-            }
-        }
-        let _permit = self.caller_permits.acquire().await;
-        // Whether an announcement is needed is known only under the lock, which cannot be held while waiting for slots. So
-        // try with one slot first, and retry with two if that is not enough.
-        let mut has_slot_for_announcement = false;
-        loop {
-            let slot_count = if has_slot_for_announcement { 2 } else { 1 };
-            let Ok(mut slots) = self.inbox.reserve_many(slot_count).await else { return Some(inbound) };
-            // The lock keeps other requests from coming between an announcement and its request.
-            let mut announced_sender = lock(&self.announced_sender);
-            // Before the first announcement, the node knows a sender by its role alone.
-            let assumed_sender = announced_sender.unwrap_or_else(|| Sender::from(role));
-            if assumed_sender != *sender {
-                if !has_slot_for_announcement {
-                    has_slot_for_announcement = true;
-                    continue;
-                }
-                *announced_sender = Some(*sender);
-                let announcement = Inbound::Input(Input::sender(*sender));
-                slots.next().expect("a slot is reserved for the announcement").send(announcement);
-            }
-            slots.next().expect("a slot is reserved for the request").send(inbound);
-            return None;
-        }
+    /// Asks the node for the names of the topics in a privileged request, which has only their IDs. Call it before submitting that.
+    pub(crate) async fn look_up_topics(&self, audited_request: &mut AuditedRequest, request: &Request) {
+        let Some((lookup_request, topic_names)) = audited_request.prepare_topic_lookup(request) else {
+            return;
+        };
+        // The lookup is the driver's own request, so it is neither audited nor sent under the caller's name.
+        let store_names = move |reply| topic_names.on_reply(&reply);
+        self.inbox.send(RequestBatch::of_one(Caller::Operator.into(), lookup_request, store_names)).await;
     }
 
     /// Sends a request and waits for the reply. Returns `None` if the node has stopped.
@@ -231,17 +213,6 @@ impl Handle {
     /// still wait for a slow state machine to apply their commands. Then [`Driver::run`](super::Driver::run) returns, and
     /// requests that are still pending are dropped.
     pub async fn shutdown(&self) {
-        let _ = self.inbox.send(Inbound::Shutdown).await;
-    }
-}
-
-/// Rejects a proposal or a request to partitions that the node will never handle, so that its caller knows that it had no
-/// effect. Anything else is dropped.
-pub(super) fn reject_unhandled(inbound: Inbound) {
-    let Inbound::Request { request, reply_to, .. } = inbound else { return };
-    let is_proposal = matches!(request, Request::Propose(_));
-    let is_partition_request = request.is_of_records();
-    if is_proposal || is_partition_request {
-        reply_to(Reply::Rejected(Rejection::Halted));
+        self.inbox.send_shutdown().await;
     }
 }

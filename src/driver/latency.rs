@@ -75,8 +75,8 @@ impl Latencies {
         self.histograms = register_histograms();
     }
 
-    pub(super) fn count_request(&mut self) {
-        self.current.request_count += 1;
+    pub(super) fn count_requests(&mut self, count: u64) {
+        self.current.request_count += count;
     }
 
     pub(super) fn record(&mut self, operation: Operation, duration: Duration) {
@@ -212,7 +212,7 @@ mod tests {
     fn percentile_ignores_the_slowest_hundredth_and_old_periods() {
         let mut latencies = Latencies::new(Instant::ORIGIN);
         for micros in [1000; 198].into_iter().chain([60_000; 2]) {
-            latencies.count_request();
+            latencies.count_requests(1);
             latencies.record(Operation::Read, Duration::from_micros(micros));
         }
         let recent = vitals(&mut latencies, 5);

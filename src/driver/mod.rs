@@ -30,6 +30,7 @@
 //! | `NodeMachine::start` | The whole event loop |
 
 pub(crate) mod audit;
+pub(crate) mod batch;
 pub(crate) mod callers;
 mod clock;
 pub(crate) mod disk;
@@ -46,6 +47,7 @@ pub mod meter;
 pub(crate) mod observed;
 mod observer;
 mod pool;
+mod queue;
 pub mod recorder;
 mod runtime;
 mod storage_thread;
@@ -75,7 +77,7 @@ pub use self::observer::Observer;
 pub use self::runtime::run_dedicated;
 pub use self::transport::{Dropped, Transport};
 #[cfg(feature = "quic-base")]
-pub(crate) use self::{clock::is_clock_paused, executor::run_blocking};
+pub(crate) use self::{clock::is_clock_paused, executor::run_blocking, handle::batched_inbox};
 #[doc(hidden)]
 #[expect(deprecated, reason = "released names stay public")]
 pub use crate::storage::quarantine::{is_being_set_aside, open_or_set_aside, set_aside};
@@ -151,7 +153,7 @@ where
         let machine = NodeMachine::new(node);
         let workers = DiskWorkers::new(disk, machine.id());
         let observed_node = Box::new(Observed::new(machine, observer));
-        Driver { event_loop: EventLoop::new(observed_node, clock, transport, workers, inbox) }
+        Driver { event_loop: EventLoop::new(observed_node, clock, transport, workers, inbox.into()) }
     }
 
     /// Adds the queue for peer traffic from [`Handle::separate_inputs`], which the driver reads before the queue of requests.

@@ -210,7 +210,7 @@ fn truncate_and_escape(bytes_max: usize, value: impl fmt::Display) -> String {
 #[derive(Debug)]
 pub(crate) struct RequestSource {
     pub(super) audit_log: Arc<AuditLog>,
-    pub(super) sender: Sender,
+    pub(crate) sender: Sender,
     /// `None` for a caller in the node's own process.
     pub(super) address: Option<SocketAddr>,
 }
@@ -257,13 +257,15 @@ enum LoggedResults {
 }
 
 impl AuditedRequest {
+    /// Returns whether the request is logged even if it is allowed.
+    pub(crate) fn is_privileged(&self) -> bool {
+        self.logged_results != LoggedResults::RefusalsOnly
+    }
+
     /// Prepares a lookup of the topic names that the log shows for `request`, or returns `None` if it needs none.
     ///
     /// The caller sends the returned request first, and passes its reply to the returned [`TopicNames`].
     pub(super) fn prepare_topic_lookup(&mut self, request: &Request) -> Option<(Request, TopicNames)> {
-        if self.logged_results == LoggedResults::RefusalsOnly {
-            return None;
-        }
         let lookup_request = TopicNames::lookup_request(&RemoteRequest::from(request.clone()))?;
         let topic_names = TopicNames::default();
         self.topic_names = Some(topic_names.clone());
@@ -299,7 +301,7 @@ impl AuditedRequest {
 
 impl Drop for AuditedRequest {
     fn drop(&mut self) {
-        if self.logged_results != LoggedResults::RefusalsOnly {
+        if self.is_privileged() {
             self.write_if_admitted(EventKind::Privileged, Ok("unknown"));
         }
     }

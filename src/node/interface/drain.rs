@@ -109,7 +109,7 @@ impl DriverAdapter {
             InputContent::Observable(observable) => compat::input::decode(observable, node.cx.config.id),
             InputContent::ReceiptOnly => return,
         };
-        self.phase = Phase::Preamble;
+        self.begin_drain();
         // The watchdog checks only the requests from `NodeInput::request`, which name their callers.
         if let Incoming::Request { id, from: Requester::Named(_), .. } = &incoming {
             self.watchdog.record_request(*id);
@@ -117,6 +117,10 @@ impl DriverAdapter {
             self.on_local_input(now, local_input);
         }
         node.step(now, incoming);
+    }
+
+    pub(super) fn begin_drain(&mut self) {
+        self.phase = Phase::Preamble;
     }
 
     /// Lets the driver schedule the store's maintenance itself.
@@ -151,7 +155,7 @@ impl DriverAdapter {
     }
 
     pub(super) fn fire_timers(&mut self, node: &mut Core<'_>, now: Instant) {
-        self.phase = Phase::Preamble;
+        self.begin_drain();
         node.fire_timers(now);
     }
 

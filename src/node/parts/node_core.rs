@@ -6,6 +6,7 @@
 use core::time::Duration;
 
 use super::state::NodeParts;
+use crate::base::id::RequestId;
 use crate::base::machine::Machine;
 use crate::base::time::Instant;
 use crate::node::api::start_options::StartOptions;
@@ -14,7 +15,8 @@ use crate::node::context::Context;
 use crate::node::context::work::Work;
 use crate::node::executor::host::StateMachineHost;
 use crate::node::executor::slot::Slot;
-use crate::node::protocol::{Incoming, LocalInput};
+use crate::node::protocol::request::RemoteRequest;
+use crate::node::protocol::{Incoming, LocalInput, Requester};
 use crate::partition::ring::VIRTUAL_NODES;
 use crate::raft::Raft;
 
@@ -119,31 +121,54 @@ impl Core<'_> {
     /// Handles one input.
     pub(in crate::node) fn step(&mut self, now: Instant, incoming: Incoming) {
         self.advance_clock(now);
-        // These inputs only identify the sender of later inputs. So they begin no turn, and a halted node handles them, too.
-        if let Incoming::Local(input @ (LocalInput::Sender(_) | LocalInput::PeerLineage(_))) = incoming {
-            return self.handle_local(input);
-        }
-        if self.halted.is_some() {
-            match incoming {
-                Incoming::Request { id, .. } => self.cx.reject_request(id, Rejection::Halted),
-                // The reason of the halt may still have to become durable.
-                Incoming::Local(LocalInput::Store(result)) => self.handle_store_result_after_halt(&result),
-                Incoming::Message { .. } | Incoming::Local(_) | Incoming::JobDone(_) => {}
-            }
-            return;
-        }
-        // The driver reports an unreachable node while it carries out the outputs of a turn. With new budgets for each
-        // report, the turn would continue until nothing is left to send.
-        if !matches!(incoming, Incoming::Local(LocalInput::Unreachable(_))) {
-            self.begin_turn();
-        }
-        let soft_state_before = self.cx.soft_state();
         match incoming {
-            Incoming::Message { from, lineage, message } => self.handle_message(from, lineage, message),
-            Incoming::Request { id, from, request } => self.handle_request(id, from, request),
-            Incoming::Local(input) => self.handle_local(input),
-            Incoming::JobDone(result) => self.handle_job_result(result),
+            Incoming::Request { id, from, request } => self.step_request(now, id, from, request),
+            // These inputs only identify the sender of later inputs. So they begin no turn, and a halted node handles them, too.
+            Incoming::Local(input @ (LocalInput::Sender(_) | LocalInput::PeerLineage(_))) => {
+                self.handle_local(input)
+            }
+            // The reason of the halt may still have to become durable.
+            Incoming::Local(LocalInput::Store(result)) if self.halted.is_some() => {
+                self.handle_store_result_after_halt(&result)
+            }
+            _ if self.halted.is_some() => {}
+            // The driver reports an unreachable node while it carries out the outputs of a turn. With new budgets for each
+            // report, the turn would continue until nothing is left to send.
+            Incoming::Local(input @ LocalInput::Unreachable(_)) => {
+                self.continue_turn(|node| node.handle_local(input))
+            }
+            Incoming::Local(input) => self.take_turn(|node| node.handle_local(input)),
+            Incoming::Message { from, lineage, message } => {
+                self.take_turn(|node| node.handle_message(from, lineage, message))
+            }
+            Incoming::JobDone(result) => self.take_turn(|node| node.handle_job_result(result)),
         }
+    }
+
+    /// Handles one request.
+    pub(in crate::node) fn step_request(
+        &mut self,
+        now: Instant,
+        id: RequestId,
+        from: Requester,
+        request: RemoteRequest,
+    ) {
+        self.advance_clock(now);
+        if self.halted.is_some() {
+            return self.cx.reject_request(id, Rejection::Halted);
+        }
+        self.take_turn(|node| node.handle_request(id, from, request));
+    }
+
+    fn take_turn(&mut self, handle_input: impl FnOnce(&mut Self)) {
+        self.begin_turn();
+        self.continue_turn(handle_input);
+    }
+
+    /// Calls the handler of an input, and passes on what the input has changed.
+    fn continue_turn(&mut self, handle_input: impl FnOnce(&mut Self)) {
+        let soft_state_before = self.cx.soft_state();
+        handle_input(self);
         self.route_soft_state(soft_state_before);
         self.parts.leaving.advance(&mut self.cx, &self.parts.proposals, &self.parts.member_tracker);
     }

@@ -105,16 +105,24 @@ impl Connections {
         Some(ClosedEndpoint { endpoint, socket: self.socket.clone() })
     }
 
-    /// Sends a request on a stream, and waits for its reply.
-    pub(super) async fn request(&self, stream: &RequestStream, request: Request) -> Result<Reply, Failure> {
-        let result = stream.request(request).await;
+    /// Sends a request on a stream, and waits for its reply until `deadline`.
+    pub(super) async fn request(
+        &self,
+        stream: &RequestStream,
+        request: Request,
+        deadline: Instant,
+    ) -> Result<Reply, Failure> {
+        let result = stream.request(request, deadline).await;
         let is_certificate_refused = match &result {
             Ok(Reply::Rejected(Rejection::Denied(reason))) => DenialKind::of(reason) == DenialKind::Revoked,
             Err(Failure::Refused(_)) => true,
             Ok(_) | Err(_) => false,
         };
         if is_certificate_refused {
-            Box::pin(self.reload_refused_certificate(stream.certificate_generation())).await?;
+            let reload =
+                timeout_at(deadline, self.reload_refused_certificate(stream.certificate_generation()));
+            // If the reload takes too long, the caller gets the refusal.
+            Box::pin(reload).await.unwrap_or(Ok(()))?;
         }
         result
     }
@@ -140,25 +148,13 @@ impl Connections {
     pub(super) async fn stream_to(
         &self,
         address: &PeerName,
-        connect_deadline: Instant,
+        mut connect_deadline: Instant,
         request_deadline: Instant,
         stream_kind: StreamKind,
     ) -> Result<RequestStream, Failure> {
         if let Some(request_stream) = self.existing_stream(address, stream_kind) {
             return Ok(request_stream);
         }
-        // The box keeps the state of a dial out of the future of every request.
-        Box::pin(self.connect_or_wait_for_redial(address, connect_deadline, request_deadline, stream_kind))
-            .await
-    }
-
-    async fn connect_or_wait_for_redial(
-        &self,
-        address: &PeerName,
-        mut connect_deadline: Instant,
-        request_deadline: Instant,
-        stream_kind: StreamKind,
-    ) -> Result<RequestStream, Failure> {
         let slot = Arc::clone(lock(&self.slots).entry(address.clone()).or_default());
         let requested_at = Instant::now();
         let generation = self.certificate_generation.get();

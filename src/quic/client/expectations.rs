@@ -3,9 +3,9 @@
 use core::time::Duration;
 
 use quinn::Connection;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep};
 
-use super::request_stream::RequestStream;
+use super::request_stream::{RequestStream, TIMEOUT_REASON};
 use crate::base::id::{ClusterName, NodeId, PeerName};
 use crate::client::Failure;
 use crate::node::protocol::request::NodeRequest;
@@ -76,14 +76,13 @@ impl Expectations {
     ///
     /// A node that reports no lineage passes.
     pub(super) async fn check_lineage(&self, stream: &RequestStream) -> Result<(), DialError> {
-        let result = timeout(DIAL_TIMEOUT, stream.request(NodeRequest::Lineage.into())).await;
-        let reply = match result {
-            Ok(Ok(reply)) => reply,
-            Ok(Err(Failure::Refused(reason))) => return Err(DialError { reason, is_rejected: true }),
-            Ok(Err(Failure::NotSent(reason) | Failure::Lost(reason))) => return Err(DialError::from(reason)),
-            Ok(Err(Failure::TooLarge(_))) | Err(_) => {
-                return Err(DialError::from("it does not answer".to_owned()));
+        let reply = match stream.request(NodeRequest::Lineage.into(), Instant::now() + DIAL_TIMEOUT).await {
+            Ok(reply) => reply,
+            Err(Failure::Refused(reason)) => return Err(DialError { reason, is_rejected: true }),
+            Err(Failure::NotSent(reason) | Failure::Lost(reason)) if reason != TIMEOUT_REASON => {
+                return Err(DialError::from(reason));
             }
+            Err(_) => return Err(DialError::from("it does not answer".to_owned())),
         };
         if let Reply::Rejected(rejection @ (Rejection::Busy | Rejection::Halted)) = &reply {
             return Err(DialError::from(rejection.to_string()));

@@ -81,9 +81,11 @@ impl Client {
     ///
     /// Fails like [`Client::query`].
     pub async fn watch_metadata(&self, after: LogIndex) -> Result<Option<Followed>, ClientError> {
-        let deadline = self.now() + self.request_timeout();
         let make_request = || Request::FollowMetadata { after };
-        match self.call_until(deadline, &make_request, RequestKind::LongPoll).await {
+        match self
+            .call_until(self.time_limit(self.request_timeout()), &make_request, RequestKind::LongPoll)
+            .await
+        {
             Ok((Reply::Followed { applied, commands }, _attempts)) => {
                 Ok(Some(Followed { applied, commands }))
             }

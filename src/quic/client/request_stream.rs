@@ -1,16 +1,19 @@
 //! One request stream to one node. Requests are numbered and are answered in any order.
 //!
-//! Callers encode their requests into a shared buffer, which one task writes to the stream.
+//! Callers encode their requests into a shared buffer, which one task writes to the stream. Another task reads the replies in
+//! batches, and keeps the [deadlines](super::pending_replies).
 
+use core::future::poll_fn;
+use core::task::{Poll, Waker};
 use core::time::Duration;
 use std::sync::{Arc, Mutex};
 
 use quinn::{Connection, ConnectionError};
-use tokio::sync::{Notify, oneshot};
-use tokio::time::Instant;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until, timeout_at};
 
+use super::pending_replies::{NoReply, PendingReplies};
 use crate::base::primitives::lock;
-use crate::base::sorted_map::SortedMap;
 use crate::client::Failure;
 use crate::node::{Reply, Request};
 use crate::quic::connection::dial::DialError;
@@ -25,6 +28,8 @@ use crate::wire::{FRAME_BYTES_MAX, Frame, HEADER_BYTES, REQUEST_BYTES_MAX, WireE
 
 /// QUIC priority of the streams that carry no records.
 pub(super) const DEFAULT_PRIORITY: i32 = 0;
+/// Reason for the failure of a request whose deadline has passed.
+pub(super) const TIMEOUT_REASON: &str = "no answer in time";
 /// Number of bytes that may wait to be written to one stream. Beyond it, callers wait.
 const QUEUED_BYTES_MAX: usize = 256 * 1024;
 /// Time limit for receiving the next chunk of a reply that has begun.
@@ -60,6 +65,8 @@ struct StreamState {
     pending: Mutex<PendingRequests>,
     /// Wakes the task that writes the frames.
     frames_queued: Notify,
+    /// Wakes the task that keeps the deadlines.
+    timer_changed: Notify,
     /// A fair lock, which serves as the FIFO queue of the callers that wait for space in the buffer.
     space_waiters: tokio::sync::Mutex<()>,
     /// Wakes the caller that holds `space_waiters`.
@@ -79,8 +86,20 @@ struct PendingRequests {
     last_request_id: u64,
     /// Encoded requests that wait for the writer.
     unwritten_frames: Vec<u8>,
-    /// The caller of each unanswered request, by request ID.
-    reply_senders: SortedMap<u64, oneshot::Sender<Reply>>,
+    /// Number of callers that wait for space in `unwritten_frames`.
+    space_waiter_count: usize,
+    replies: PendingReplies,
+}
+
+impl PendingRequests {
+    fn is_buffer_full(&self) -> bool {
+        self.unwritten_frames.len() >= QUEUED_BYTES_MAX && !self.is_closed
+    }
+
+    /// Checks whether a new caller has to wait for [space](StreamState::wait_for_space).
+    fn must_wait_for_space(&self) -> bool {
+        self.is_buffer_full() || self.space_waiter_count > 0
+    }
 }
 
 impl RequestStream {
@@ -161,7 +180,7 @@ impl RequestStream {
 
     /// Returns the number of requests that wait for a reply.
     pub(in crate::quic) fn pending_request_count(&self) -> usize {
-        lock(&self.inner.stream_state.pending).reply_senders.len()
+        lock(&self.inner.stream_state.pending).replies.len()
     }
 
     /// Returns the time at which the latest chunk of a long reply arrived.
@@ -173,20 +192,37 @@ impl RequestStream {
         self.connection().close_reason().is_none() && !lock(&self.inner.stream_state.pending).is_closed
     }
 
-    /// Sends a request, and waits for its reply.
-    pub(in crate::quic) async fn request(&self, request: Request) -> Result<Reply, Failure> {
+    /// Sends a request, and waits for its reply until `deadline`.
+    pub(in crate::quic) async fn request(
+        &self,
+        request: Request,
+        deadline: Instant,
+    ) -> Result<Reply, Failure> {
         let state = &*self.inner.stream_state;
-        if state.must_wait_for_space() {
+        let timed_out = || Failure::Lost(TIMEOUT_REASON.to_owned());
+        if lock(&state.pending).must_wait_for_space() {
             // Boxing the rare wait keeps the future of each request small.
-            Box::pin(state.wait_for_space()).await;
+            Box::pin(timeout_at(deadline, state.wait_for_space())).await.map_err(|_elapsed| timed_out())?;
         }
-        let (reply_sender, reply_receiver) = oneshot::channel();
-        let id = self.enqueue(request, reply_sender)?;
+        let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
+        let id = self.enqueue(request, deadline, waker)?;
         let guard = PendingRequestGuard { state, id };
-        let reply = reply_receiver.await;
-        // The reply reader has already removed the request, so the guard has nothing to do.
+        // `enqueue` has stored the waker, so the first poll has nothing to do.
+        let mut is_first_poll = true;
+        let outcome = poll_fn(|context| {
+            if core::mem::take(&mut is_first_poll) {
+                Poll::Pending
+            } else {
+                lock(&state.pending).replies.poll(id, context.waker())
+            }
+        })
+        .await;
+        // The last poll has removed the request, so the guard has nothing to do.
         core::mem::forget(guard);
-        reply.map_err(|_| self.unanswered_failure())
+        outcome.map_err(|no_reply| match no_reply {
+            NoReply::TimedOut => timed_out(),
+            NoReply::StreamEnded => self.unanswered_failure(),
+        })
     }
 
     /// Returns the failure of a queued request whose stream has ended.
@@ -200,10 +236,11 @@ impl RequestStream {
     }
 
     /// Passes a request to the writer, and returns its ID.
-    fn enqueue(&self, request: Request, reply_sender: oneshot::Sender<Reply>) -> Result<u64, Failure> {
+    fn enqueue(&self, request: Request, deadline: Instant, waker: Waker) -> Result<u64, Failure> {
         let state = &self.inner.stream_state;
         let mut pending = lock(&state.pending);
         if pending.is_closed {
+            drop(pending);
             return Err(self.unread_failure());
         }
         pending.last_request_id += 1;
@@ -220,7 +257,11 @@ impl RequestStream {
             };
             return Err(Failure::TooLarge(HEADER_BYTES + length));
         }
-        pending.reply_senders.insert(id, reply_sender);
+        let has_timer_changed = pending.replies.insert(id, deadline, waker);
+        drop(pending);
+        if has_timer_changed {
+            state.timer_changed.notify_one();
+        }
         if was_buffer_empty {
             state.frames_queued.notify_one();
         }
@@ -261,29 +302,26 @@ struct PendingRequestGuard<'a> {
 
 impl Drop for PendingRequestGuard<'_> {
     fn drop(&mut self) {
-        lock(&self.state.pending).reply_senders.remove(&self.id);
+        lock(&self.state.pending).replies.cancel(self.id);
+    }
+}
+
+/// Counts a caller as waiting for space until it is dropped.
+struct SpaceWaiterGuard<'a>(&'a StreamState);
+
+impl Drop for SpaceWaiterGuard<'_> {
+    fn drop(&mut self) {
+        lock(&self.0.pending).space_waiter_count -= 1;
     }
 }
 
 impl StreamState {
-    fn is_buffer_full(&self) -> bool {
-        let pending = lock(&self.pending);
-        pending.unwritten_frames.len() >= QUEUED_BYTES_MAX && !pending.is_closed
-    }
-
-    /// Checks whether a new caller has to wait for [space](Self::wait_for_space).
-    fn must_wait_for_space(&self) -> bool {
-        self.is_buffer_full() || self.has_space_waiters()
-    }
-
-    fn has_space_waiters(&self) -> bool {
-        self.space_waiters.try_lock().is_err()
-    }
-
     /// Waits until the buffer has space, behind the callers that wait already.
     async fn wait_for_space(&self) {
+        lock(&self.pending).space_waiter_count += 1;
+        let _waiter_guard = SpaceWaiterGuard(self);
         let _queue_position = self.space_waiters.lock().await;
-        while self.is_buffer_full() {
+        while lock(&self.pending).is_buffer_full() {
             self.space_freed.notified().await;
         }
     }
@@ -322,31 +360,84 @@ struct ReplyReader {
 }
 
 impl ReplyReader {
-    /// Delivers each reply to its caller, until the stream ends.
-    async fn run(self, mut frame_reader: FrameReader) {
-        while let Ok(Some(Frame::Reply { id, reply })) = frame_reader.next().await {
-            if id == GOODBYE_ID {
-                lock(&self.state.pending).has_received_goodbye = true;
+    async fn run(self, frame_reader: FrameReader) {
+        tokio::select! {
+            biased;
+            () = self.deliver_replies(frame_reader) => {}
+            () = self.expire_requests() => {}
+        }
+    }
+
+    /// Delivers each reply to its caller, until the stream ends. The replies of one read are delivered together.
+    async fn deliver_replies(&self, mut frame_reader: FrameReader) {
+        let mut wakers = Vec::new();
+        while let Ok(Some(first)) = frame_reader.next().await {
+            let is_open = self.deliver_buffered(first, &mut frame_reader, &mut wakers);
+            wakers.drain(..).for_each(Waker::wake);
+            if !is_open {
                 break;
             }
-            let reply_sender = lock(&self.state.pending).reply_senders.remove(&id);
-            if let Some(reply_sender) = reply_sender {
-                let _ = reply_sender.send(reply);
+        }
+    }
+
+    /// Delivers `first`, and the frames that are already in the reader's buffer. Returns whether more replies may follow.
+    fn deliver_buffered(
+        &self,
+        first: Frame,
+        frame_reader: &mut FrameReader,
+        wakers: &mut Vec<Waker>,
+    ) -> bool {
+        let mut pending = lock(&self.state.pending);
+        let mut frame = first;
+        loop {
+            let Frame::Reply { id, reply } = frame else { return false };
+            if id == GOODBYE_ID {
+                pending.has_received_goodbye = true;
+                return false;
+            }
+            pending.replies.complete(id, reply, wakers);
+            match frame_reader.next_buffered() {
+                Ok(Some(next_frame)) => frame = next_frame,
+                Ok(None) => return true,
+                Err(_) => return false,
             }
         }
+    }
+
+    /// Ends each request at its deadline. This never returns.
+    async fn expire_requests(&self) {
+        loop {
+            let timer_at = lock(&self.state.pending).replies.timer_at();
+            let Some(timer_at) = timer_at else {
+                self.state.timer_changed.notified().await;
+                continue;
+            };
+            tokio::select! {
+                biased;
+                () = self.state.timer_changed.notified() => {}
+                () = sleep_until(timer_at) => self.end_requests(|replies, wakers| replies.expire(Instant::now(), wakers)),
+            }
+        }
+    }
+
+    /// Calls `end` with the lock held, and then wakes the callers whose wakers it has collected.
+    fn end_requests(&self, end: impl FnOnce(&mut PendingReplies, &mut Vec<Waker>)) {
+        let mut wakers = Vec::new();
+        end(&mut lock(&self.state.pending).replies, &mut wakers);
+        wakers.into_iter().for_each(Waker::wake);
     }
 }
 
 impl Drop for ReplyReader {
     fn drop(&mut self) {
         self.state.close();
-        lock(&self.state.pending).reply_senders.clear();
+        self.end_requests(PendingReplies::fail_all);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use core::task::{Context, Waker};
+    use core::task::Context;
 
     use super::*;
 
@@ -362,9 +453,9 @@ mod tests {
         let [canceled, others @ ..] = callers;
         drop(canceled);
         for mut caller in others {
-            assert!(state.must_wait_for_space());
+            assert!(lock(&state.pending).must_wait_for_space());
             assert!(caller.as_mut().poll(&mut context).is_ready());
         }
-        assert!(!state.must_wait_for_space());
+        assert!(!lock(&state.pending).must_wait_for_space());
     }
 }

@@ -17,7 +17,7 @@ use tokio::time::{Instant as TokioInstant, sleep, timeout_at};
 
 use super::lifecycle::{PendingGuard, Stage};
 use super::watch::HandledAnswer;
-use super::{RequestKind, expect_committed};
+use super::{RequestKind, TimeLimit, expect_committed};
 use crate::application::kv::Query;
 use crate::base::id::LogIndex;
 use crate::base::primitives::lock;
@@ -272,8 +272,14 @@ impl ClientSession {
             Request::Propose(Proposal::Once { ticket, command: command.clone() })
         };
         // A shutdown already waits for this command, so `AdmittedWrite` sends it even while the client drains.
-        let (reply, retry_state) =
-            self.client.call_until(deadline, &make_request, RequestKind::AdmittedWrite).await?;
+        let (reply, retry_state) = self
+            .client
+            .call_until(
+                TimeLimit { now: self.client.now(), deadline },
+                &make_request,
+                RequestKind::AdmittedWrite,
+            )
+            .await?;
         lock(&self.sequence_numbers).answered(self.client.now(), sequence_number, reply, &retry_state)
     }
 
@@ -416,9 +422,11 @@ impl Client {
     /// quota. Otherwise fails like [`Client::propose`]. A session whose reply was lost expires by itself. See
     /// `docs/operate/access.md#sessions`.
     pub async fn open_session(&self, lifetime: Duration) -> Result<ClientSession, ClientError> {
-        let deadline = self.now() + self.request_timeout();
         let make_request = || Request::Propose(Proposal::Open { lifetime });
-        match self.call_until(deadline, &make_request, RequestKind::Plain).await? {
+        match self
+            .call_until(self.time_limit(self.request_timeout()), &make_request, RequestKind::Plain)
+            .await?
+        {
             (Reply::Opened { session: id }, retry_state) => {
                 // Each attempt opens a session of its own, so only the last one counts.
                 let numbers = Numbers::new(id, LeaseTime::new(lifetime, retry_state.attempt_started_at()));

@@ -215,9 +215,8 @@ impl Client {
         kind: RequestKind,
     ) -> Result<Answered, ClientError> {
         check_command_length(&query)?;
-        let deadline = self.now() + timeout;
         let make_request = || Request::Query { query: query.clone() };
-        let (reply, _call) = self.call_until(deadline, &make_request, kind).await?;
+        let (reply, _call) = self.call_until(self.time_limit(timeout), &make_request, kind).await?;
         let Reply::Answer { applied, answer } = reply else {
             return Err(ClientError::unexpected_answer(&reply));
         };

@@ -31,7 +31,7 @@ pub use self::close_reason::CloseReason;
 use self::quota::Reservation;
 use self::reason::RejectionCause;
 use self::writer::CHUNK_BYTES;
-pub(super) use self::writer::{BATCH_BYTES, BULK_PRIORITY, FrameWriter, WriterQueue};
+pub(super) use self::writer::{BULK_PRIORITY, FrameWriter, WriterQueue};
 use super::{Identity, IdentityError};
 use crate::application::access::Denial;
 use crate::base::id::ClusterName;
@@ -125,6 +125,8 @@ pub(super) struct FrameReader {
     reservation: Option<Reservation>,
     /// Encoded size of the frame that was read last.
     last_frame_bytes: usize,
+    /// Number of bytes that the frame at the start of the buffer lacked when it was last found incomplete.
+    missing_bytes: usize,
     /// A cell, shared with an observer, for the time at which bytes of an incomplete frame last arrived. `None` if there is
     /// no observer.
     last_progress_at: Option<SharedInstant>,
@@ -140,6 +142,7 @@ impl FrameReader {
             chunk_deadline: None,
             reservation: None,
             last_frame_bytes: 0,
+            missing_bytes: 0,
             last_progress_at: None,
         }
     }
@@ -165,10 +168,31 @@ impl FrameReader {
         self.last_frame_bytes
     }
 
+    /// Returns the number of bytes that were read, and not yet decoded.
+    pub(super) fn buffered_bytes(&self) -> usize {
+        self.buffer.len()
+    }
+
     /// Waits for the next frame; returns `None` when the stream has ended or was reset.
     ///
     /// Skips frames of unknown kinds. Cancelling the wait loses no data.
     pub(super) async fn next(&mut self) -> Result<Option<Frame>, CloseReason> {
+        loop {
+            if let Some(frame) = self.next_buffered()? {
+                return Ok(Some(frame));
+            }
+            if self.buffer.len() + self.missing_bytes > HEADER_BYTES + self.body_bytes_max {
+                return Err(CloseReason::TooLong(self.body_bytes_max));
+            }
+            let is_stream_open = self.read_more(self.missing_bytes).await?;
+            if !is_stream_open {
+                return Ok(None);
+            }
+        }
+    }
+
+    /// Like [`next`](Self::next), but returns `None` instead of reading from the stream.
+    pub(super) fn next_buffered(&mut self) -> Result<Option<Frame>, CloseReason> {
         loop {
             let buffered_bytes = self.buffer.len();
             match wire::decode(&mut self.buffer)? {
@@ -182,15 +206,9 @@ impl FrameReader {
                     drop(self.take_last_reservation());
                     tracing::debug!(kind, "skipped a frame of unknown kind");
                 }
-                Decoded::Incomplete { missing: missing_bytes } => {
-                    let frame_bytes = buffered_bytes + missing_bytes;
-                    if frame_bytes > HEADER_BYTES + self.body_bytes_max {
-                        return Err(CloseReason::TooLong(self.body_bytes_max));
-                    }
-                    let is_stream_open = self.read_more(missing_bytes).await?;
-                    if !is_stream_open {
-                        return Ok(None);
-                    }
+                Decoded::Incomplete { missing } => {
+                    self.missing_bytes = missing;
+                    return Ok(None);
                 }
             }
         }

@@ -166,14 +166,27 @@ impl Drop for PendingReservation<'_> {
 impl Reservation {
     /// Reserves `amount` more; returns `false` if this holder cannot get it now.
     pub(in crate::quic) fn try_grow(&mut self, amount: usize) -> bool {
+        self.try_grow_each([amount].into_iter()) == 1
+    }
+
+    /// Reserves one amount after the other, until this holder cannot get the next. Returns how many of them it has reserved.
+    pub(in crate::quic) fn try_grow_each(&mut self, amounts: impl Iterator<Item = usize>) -> usize {
         let mut usage = lock(&self.quota.usage);
-        if !usage.may_reserve(self.quota.capacity, self.holder, amount) {
-            return false;
+        let mut reserved_count = 0;
+        for amount in amounts {
+            if !usage.may_reserve(self.quota.capacity, self.holder, amount) {
+                break;
+            }
+            usage.acquire(self.holder, amount);
+            self.amount += amount;
+            reserved_count += 1;
         }
-        usage.acquire(self.holder, amount);
         self.quota.update_gauge(usage.total_used);
-        self.amount += amount;
-        true
+        reserved_count
+    }
+
+    pub(in crate::quic) fn amount(&self) -> usize {
+        self.amount
     }
 
     /// Waits until at least `target_amount` is reserved. Cancelling the wait reserves nothing.
@@ -210,28 +223,23 @@ impl Reservation {
         self.amount += extra_amount;
     }
 
-    /// Changes the reservation to `target_amount`, or keeps up to [`SURPLUS_MAX`] more; returns `false` if it cannot grow.
-    pub(in crate::quic) fn try_resize(&mut self, target_amount: usize) -> bool {
-        if target_amount > self.amount {
-            return self.try_grow(target_amount - self.amount);
-        }
-        let surplus = self.amount - target_amount;
-        if surplus > SURPLUS_MAX {
+    /// Changes a `part` of the reservation to `target_amount`, or keeps up to [`SURPLUS_MAX`] more. Returns `false` if it cannot grow.
+    pub(in crate::quic) fn try_resize_part(&mut self, part: &mut usize, target_amount: usize) -> bool {
+        if target_amount > *part {
+            if !self.try_grow(target_amount - *part) {
+                return false;
+            }
+            *part = target_amount;
+        } else if *part - target_amount > SURPLUS_MAX {
             // Dropping a reservation releases it.
-            drop(self.split(surplus));
+            drop(self.split(*part - target_amount));
+            *part = target_amount;
         }
         true
     }
 
-    /// Takes over `other`, or releases it if it belongs to another quota or holder.
-    pub(in crate::quic) fn merge(&mut self, mut other: Reservation) {
-        if Arc::ptr_eq(&self.quota, &other.quota) && self.holder == other.holder {
-            self.amount += core::mem::take(&mut other.amount);
-        }
-    }
-
     /// Moves up to `amount` of this reservation into a separate one.
-    fn split(&mut self, amount: usize) -> Reservation {
+    pub(in crate::quic) fn split(&mut self, amount: usize) -> Reservation {
         let amount = amount.min(self.amount);
         self.amount -= amount;
         Reservation { quota: Arc::clone(&self.quota), holder: self.holder, amount }
@@ -324,11 +332,12 @@ mod tests {
     fn fit_reserves_the_amount_with_bounded_slack() {
         let quota = Quota::new(100_000, Gauge::noop());
         let mut reservation = quota.reservation_for(quota_holder_of(1));
+        let mut part = 0;
         for (amount, reserved) in
             [(5000, 5000), (5000 - SURPLUS_MAX, 5000), (3000, 3000), (3001, 3001), (0, 0)]
         {
-            assert!(reservation.try_resize(amount));
-            assert_eq!(lock(&quota.usage).total_used, reserved);
+            assert!(reservation.try_resize_part(&mut part, amount));
+            assert_eq!((part, lock(&quota.usage).total_used), (reserved, reserved));
         }
     }
 
@@ -404,17 +413,5 @@ mod tests {
         drop(waits);
         assert_eq!(lock(&quota.usage).total_used, 0, "and given back when the waiter is gone");
         assert_eq!(first.amount, 0);
-    }
-
-    #[test]
-    fn merge_releases_a_reservation_of_another_quota_or_holder() {
-        let [own, other] = [10; 2].map(|capacity| Quota::new(capacity, Gauge::noop()));
-        for (quota, last, kept) in [(&own, 1, 3), (&own, 2, 0), (&other, 1, 0)] {
-            let mut merged = own.reservation_for(quota_holder_of(1));
-            let mut part = quota.reservation_for(quota_holder_of(last));
-            assert!(part.try_grow(3));
-            merged.merge(part);
-            assert_eq!((merged.amount, lock(&quota.usage).total_used), (kept, kept));
-        }
     }
 }

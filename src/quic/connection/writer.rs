@@ -20,8 +20,8 @@ pub(super) const CHUNK_BYTES: usize = 64 * 1024;
 /// Priority of a client's streams of records. It is below quinn's default of 0, so all other streams are sent first.
 pub(in crate::quic) const BULK_PRIORITY: i32 = -1;
 
-/// Length in bytes at which a batch of short frames is written. Each stream keeps a buffer of up to twice this size.
-pub(in crate::quic) const BATCH_BYTES: usize = 4 * 1024;
+/// Maximum capacity in bytes of a buffer that is kept for the next batch of frames.
+const KEPT_BUFFER_BYTES_MAX: usize = 8 * 1024;
 
 /// The FIFO queue in which the writers of one connection wait for their turn.
 #[derive(Clone, Default)]
@@ -47,7 +47,7 @@ impl FrameWriter {
         FrameWriter { stream, writer_queue, chunk_timeout }
     }
 
-    /// Writes a frame. Returns `false` if the stream is closed.
+    /// Writes encoded frames. Returns `false` if the stream is closed.
     pub(in crate::quic) async fn write(&mut self, frame: Bytes) -> Result<bool, CloseReason> {
         if frame.len() <= CHUNK_BYTES {
             return self.write_chunk(frame).await;
@@ -66,7 +66,7 @@ impl FrameWriter {
     /// Writes a batch of encoded frames, and empties its buffer for the next batch. Returns `false` if the stream is closed.
     pub(in crate::quic) async fn write_batch(&mut self, batch: &mut Vec<u8>) -> Result<bool, CloseReason> {
         // An oversized buffer is given away to free its memory. Any other is kept for the next batch.
-        let is_buffer_oversized = batch.capacity() > 2 * BATCH_BYTES;
+        let is_buffer_oversized = batch.capacity() > KEPT_BUFFER_BYTES_MAX;
         let frames =
             if is_buffer_oversized { core::mem::take(batch).into() } else { Bytes::copy_from_slice(batch) };
         batch.clear();

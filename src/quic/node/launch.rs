@@ -23,7 +23,7 @@ use crate::driver::observed::ObservedNode;
 use crate::driver::recorder::{self, Recorder};
 use crate::driver::thread_workers::ThreadWorkers;
 use crate::driver::workers::Workers;
-use crate::driver::{Clock, DriverError, Handle, TokioClock, Watched, inbox, watched};
+use crate::driver::{Clock, DriverError, Handle, TokioClock, Watched, batched_inbox, watched};
 use crate::flight::Key as RedactionKey;
 use crate::node::{Caller, Durable, StartError};
 use crate::quic::connection::timeouts::Timeouts;
@@ -252,9 +252,7 @@ impl NodeSettings {
             tracing::warn!("{warning}");
         }
         let Parts { seams: environment, gossip: gossip_environment, storage, durable, clock } = parts;
-        let (mut handle, inbox_receiver) = inbox();
-        // Inputs from peers get a queue of their own, apart from the requests of callers.
-        let input_receiver = handle.separate_inputs();
+        let (handle, inbox_receiver, input_receiver) = batched_inbox();
         // The node gets a separate seed. Flight recordings contain it, so no other secret may be derivable from it.
         let seed = environment.entropy.child("node", STREAM_INDEX);
         // Starts the sans-IO node, which the returned closure holds until it gets the observers. Some of them need the transport.
