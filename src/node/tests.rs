@@ -208,6 +208,35 @@ fn pending_commands_become_unknown_when_leader_steps_down() {
 }
 
 #[test]
+fn each_leadership_transfer_gives_the_successor_the_full_time_to_commit() {
+    let transfer = |node: &mut Node<KeyValue>, request, successor_term| {
+        propose(node, request, 10);
+        settle(node);
+        node.core.cx.handle_raft(raft::Input::HandOver(id(2)));
+        hear(node, successor_term, Body::Heartbeat { commit: LogIndex::new(1), context: Bytes::new() });
+        assert_eq!(replies(settle(node)), []);
+    };
+    let replies_after = |node: &mut Node<KeyValue>, delay| {
+        node.handle_timeout(node.core.cx.now + delay);
+        replies(settle(node))
+    };
+    let mut node = leader();
+    let timeout = node.core.cx.election_timeout_max();
+    transfer(&mut node, 7, 3);
+    assert_eq!(replies_after(&mut node, timeout), []);
+    hear(&mut node, 3, Body::Heartbeat { commit: LogIndex::new(1), context: Bytes::new() });
+    hear(&mut node, 3, Body::TimeoutNow);
+    settle(&mut node);
+    hear(&mut node, 4, Body::VoteResponse(Verdict { granted: true, commit: raft::Position::default() }));
+    settle(&mut node);
+    assert_eq!(node.standing().unwrap().role, Role::Leader);
+
+    transfer(&mut node, 8, 5);
+    assert_eq!(replies_after(&mut node, timeout), []);
+    assert_eq!(replies_after(&mut node, timeout), [(7, Reply::Unknown), (8, Reply::Unknown)]);
+}
+
+#[test]
 fn commands_beyond_the_limit_are_rejected_as_busy() {
     let mut node = leader();
     for request in 1..=6 {

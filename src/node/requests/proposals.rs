@@ -24,7 +24,7 @@ use crate::node::protocol::message::PeerMessage;
 use crate::node::protocol::request::Submitted;
 use crate::node::upgrades::features::feature_level_wait_deadline;
 use crate::node::{CallId, Rejection, Reply};
-use crate::raft::{self, Decline, Position};
+use crate::raft::{self, Decline, Position, Role, SoftState};
 
 /// Maximum number of command bytes that are passed to Raft in one batch, unless a single command is larger.
 const BATCH_BYTES_MAX: usize = 1024 * 1024;
@@ -297,6 +297,13 @@ impl Part for Proposals {
 
     fn handle_halt(&mut self, cx: &mut Context) {
         self.abandon_all(cx);
+    }
+
+    /// Ends the wait for a successor when this node leads again, so that its next transfer gets the full time.
+    fn handle_soft_state_change(&mut self, _: &mut Context, soft_state: SoftState) {
+        if soft_state.role == Role::Leader {
+            self.successor_deadline = None;
+        }
     }
 
     /// A former leader does not know whether its entries will be committed. But a successor that it has chosen has all of them.
