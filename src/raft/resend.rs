@@ -199,11 +199,13 @@ impl Raft {
     }
 
     /// In the state `Probe`, sends the one append in flight again if the follower's log ends just before its entries.
+    ///
+    /// That response ends the probing, as in etcd. Otherwise each query that is still in flight would cause another copy.
     fn resend_probe_if_lost(&mut self, follower: NodeId, accepted_index: LogIndex) {
         let Some(progress) = self.follower_progress_mut(follower) else { return };
         let is_probe_in_flight = progress.state == ProgressState::Probe && progress.paused;
         if is_probe_in_flight && progress.next_idx == accepted_index.value() + 1 {
-            progress.paused = false;
+            progress.become_replicate();
             self.raw.raft.send_append(follower.value());
         }
     }

@@ -140,6 +140,27 @@ fn snapshot_is_postponed_until_the_term_is_durable() {
 }
 
 #[test]
+fn lost_probe_is_sent_again_once_however_many_queries_report_it() {
+    let mut raft = leader();
+    let accepted = Body::AppendAccepted { index: LogIndex::new(3), commit: BIRTH.index };
+    receive(&mut raft, 3, accepted.clone());
+    raft.handle(Instant::ORIGIN, Input::Unreachable(node(3)));
+    raft.handle(Instant::ORIGIN, Input::Note(Bytes::from_static(b"command")));
+    let count_copies = |raft: &mut Raft| {
+        let is_copy = |output: &&Output| {
+            matches!(output, Output::Send { message: Message { to, body: Body::Append { entries, .. }, .. }, .. }
+                if *to == node(3) && !entries.is_empty())
+        };
+        drain(raft).iter().filter(is_copy).count()
+    };
+    assert_eq!(count_copies(&mut raft), 1);
+    for _ in 0..5 {
+        receive(&mut raft, 3, accepted.clone());
+    }
+    assert_eq!(count_copies(&mut raft), 1);
+}
+
+#[test]
 fn follower_never_repeats_a_barrier() {
     let mut raft = follower(2, BIRTH.index);
     raft.append_barriers.insert(node(3), LogIndex::new(2));
