@@ -23,7 +23,9 @@
 //!
 //! *Slow disks.* An election takes two syncs in a row, that of the candidate and that of a voter. If they take longer than
 //! a timeout, each campaign would be overtaken by the next. So a node without a leader does not campaign while its term
-//! or vote is being written, nor for two to four times as long afterwards.
+//! or vote is being written, nor for two to four times as long afterwards. A candidate asks for votes only after its sync, and
+//! a node that campaigns meanwhile splits the vote. So after a failed election, a node that grants a pre-vote waits for two
+//! more syncs. It does that only once, or a candidate that cannot win would keep all others from campaigning.
 //!
 //! *Leadership transfers.* raft-rs abandons a transfer after the shortest timeout, even if the successor is campaigning by
 //! then. The leader would append again, so the successor would depose it, and yet lose the election. So if the
@@ -68,6 +70,8 @@ struct VoteSync {
     started_at: Option<Instant>,
     /// End of the grace period. Until then, the election that caused the write may still succeed, so this node starts no other.
     election_grace_until: Instant,
+    /// Length of the grace period that the next granted pre-vote begins. It is zero once it was used.
+    pre_vote_grace: Duration,
 }
 
 impl ClockImage {
@@ -172,6 +176,13 @@ impl ElectionClock {
         let range_width = self.timeout_range.end - self.timeout_range.start;
         let jitter_ticks = two_syncs_ticks * ticks_above_min / range_width;
         self.vote_sync.election_grace_until = now + ticks_to_duration(two_syncs_ticks + jitter_ticks);
+        self.vote_sync.pre_vote_grace = ticks_to_duration(two_syncs_ticks);
+    }
+
+    /// Records that this node has granted a pre-vote, and gives the candidate the time to sync its own vote.
+    pub(super) fn on_pre_vote_granted(&mut self, now: Instant) {
+        let grace_until = now + core::mem::take(&mut self.vote_sync.pre_vote_grace);
+        self.vote_sync.election_grace_until = self.vote_sync.election_grace_until.max(grace_until);
     }
 
     /// Returns the maximum number of ticks that an election waits for a disk sync.

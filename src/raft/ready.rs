@@ -261,6 +261,9 @@ impl Raft {
                 self.request_snapshot_transfer(to, is_term_durable);
                 continue;
             }
+            if message.get_msg_type() == MessageType::MsgRequestPreVoteResponse && !message.reject {
+                self.clock.on_pre_vote_granted(self.now);
+            }
             let message = Message::from_raft(message);
             self.outputs.push_back(Output::Send { message, after: awaited_ready });
         }

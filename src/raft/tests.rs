@@ -297,3 +297,34 @@ fn postponed_entries_leave_room_in_the_next_step() {
     raft.record_apply_work(1);
     assert!(!raft.is_step_budget_spent());
 }
+
+#[test]
+fn voter_with_a_slow_disk_waits_for_the_candidate_of_one_pre_vote() {
+    let sync_time = Duration::from_secs(1);
+    // Returns when a node campaigns that has synced a vote in a failed election, and then grants pre-votes at these times.
+    let campaign_time = |pre_vote_times: &[Duration]| {
+        let mut raft = follower(1, BIRTH.index);
+        let ballot = Ballot { last: BIRTH, commit: BIRTH, transfer: false };
+        let ask = |raft: &mut Raft, now, term, body| {
+            raft.handle(now, Input::Message { from: node(2), message: Message { to: node(1), term, body } });
+        };
+        ask(&mut raft, Instant::ORIGIN + sync_time, TERM, Body::Vote(ballot));
+        let write = core::iter::from_fn(|| raft.poll())
+            .find_map(|output| if let Output::Persist(write) = output { Some(write.number) } else { None });
+        let durable_at = raft.now + sync_time;
+        raft.handle(durable_at, Input::Persisted(write.unwrap()));
+        while raft.standing().role == Role::Follower {
+            let now = raft.now + TICK;
+            if pre_vote_times.contains(&now.saturating_since(durable_at)) {
+                ask(&mut raft, now, TERM.next(), Body::PreVote(ballot));
+            }
+            drain(&mut raft);
+            raft.handle_timeout(now);
+        }
+        raft.now.saturating_since(durable_at)
+    };
+    let granted_at = campaign_time(&[]).saturating_sub(TICK);
+    let delayed_campaign_time = campaign_time(&[granted_at]);
+    assert_eq!(delayed_campaign_time, granted_at + 2 * sync_time);
+    assert_eq!(campaign_time(&[granted_at, granted_at + sync_time]), delayed_campaign_time);
+}
