@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::application::access::Policy;
 use crate::application::state_machine::{RulesInForce, StateMachine};
-use crate::base::id::{LogIndex, Term};
+use crate::base::id::{LogIndex, PartitionId, Term};
 use crate::base::time::Instant;
 use crate::cluster_state::ledger::ClusterState;
 use crate::node::instance::Node;
@@ -205,6 +205,12 @@ impl<S: StateMachine> Node<S> {
     #[must_use]
     pub fn gossip(&self) -> Option<&Swim> {
         self.core.cx.swim.as_deref()
+    }
+
+    /// Iterates over the partitions of which the node has failed to read records that are not repaired yet. One may repeat.
+    #[doc(hidden)]
+    pub fn damaged_partitions(&self) -> impl Iterator<Item = PartitionId> {
+        self.core.parts.repair.damaged_partitions()
     }
 
     /// Returns the node's partition replicas, or `None` if partitioning is disabled.

@@ -100,6 +100,12 @@ impl Checkers {
         } else {
             self.nodes_with_full_disk.remove(&node);
         }
+        for partition in process.damaged_partitions() {
+            let replica = process.replicas().and_then(|replicas| replicas.replica(partition));
+            if replica.is_some_and(|replica| replica.leads().is_some()) {
+                self.controller.on_leader_log_damaged(partition);
+            }
+        }
         let lease_term = process.read_lease(local_time);
         let lease = lease_term.zip(process.membership());
         self.count_check_if(Rule::ReadLeases, lease.is_some());

@@ -36,7 +36,7 @@ pub struct Controller {
     unfenced_epochs: SortedMap<NodeId, NodeEpoch>,
     /// The last committed commands that the controller has proposed.
     recent_commands: VecDeque<RecentCommand>,
-    /// Changes of the active plan whose partitions are still unchanged, and that no unavailable node has blocked.
+    /// Changes of the active plan whose partitions are still unchanged, and that no unavailable node or damage has blocked.
     pending_changes: SortedMap<PartitionId, Change>,
     /// The new replicas that reassignments are filling.
     transfers_in_progress: SortedMap<PartitionId, Vec<ReplicaTransfer>>,
@@ -64,6 +64,14 @@ impl Controller {
     /// Records the indexes of a leader after a step.
     pub fn on_leader_step(&mut self, term: Term, indexes: Indexes) {
         self.applied_index_by_log_end.entry((term, indexes.last)).or_insert(indexes.applied);
+    }
+
+    /// Records that the leader of a partition cannot read some of its records. That blocks a change that needs a copy.
+    pub(super) fn on_leader_log_damaged(&mut self, partition: PartitionId) {
+        let needs_copy = |change: &Change| added_replicas(change).next().is_some();
+        if self.pending_changes.get(&partition).is_some_and(needs_copy) {
+            self.pending_changes.remove(&partition);
+        }
     }
 
     /// Checks a committed command. `state` is the state after it.

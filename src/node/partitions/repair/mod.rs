@@ -155,6 +155,11 @@ impl Repair {
         self.damaged_ranges.overlaps(partition, offsets)
     }
 
+    /// Iterates over the partition of each damaged range.
+    pub(in crate::node) fn damaged_partitions(&self) -> impl Iterator<Item = PartitionId> {
+        self.damaged_ranges.iter_from(None).map(|(partition, _)| partition)
+    }
+
     /// Returns whether the store has a task of the scrub or the repair.
     pub(in crate::node) fn has_running_task(&self) -> bool {
         self.running_task.is_some()
