@@ -161,7 +161,12 @@ impl Checkers {
 
     /// Describes a request that one of these nodes has not answered.
     pub fn describe_unanswered_request(&self, nodes: &BTreeSet<u64>) -> Option<String> {
-        self.request_replies.describe_overdue_request(nodes, self.now)
+        self.request_replies.describe_awaited_request(nodes, self.now)
+    }
+
+    /// Returns whether one of these nodes has withheld a reply for longer than it may.
+    pub(crate) fn has_overdue_request(&self, nodes: &BTreeSet<u64>) -> bool {
+        self.request_replies.has_overdue_request(nodes, self.now)
     }
 
     /// Counts the liveness check of a run that has converged.

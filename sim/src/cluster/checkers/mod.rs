@@ -123,6 +123,7 @@ pub use crate::kit::rule::{Rule, Verdict, Violation};
 use self::cluster_time::ClusterTime;
 use self::compaction::Compaction;
 use self::conservation::Conservation;
+pub(crate) use self::conservation::LONG_POLL_MAX;
 use self::controller::Controller;
 use self::databases::Databases;
 use self::disruption::Disruption;

@@ -19,7 +19,7 @@ use rivven_cluster::raft::BIRTH;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::cluster::app::history::History;
-use crate::cluster::checkers::{Checkers, Exemption, Liveness, Rule};
+use crate::cluster::checkers::{Checkers, Exemption, LONG_POLL_MAX, Liveness, Rule};
 use crate::cluster::scenario::conditions::Trial;
 use crate::cluster::scenario::shape::Shape;
 use crate::cluster::workload::actor::{Phase, WorldHandle};
@@ -237,7 +237,12 @@ impl Phases {
                 checkers.extend_recovery(Exemption::DefaultTimeouts, now.min(timeout_expires_at));
             }
         }
-        let is_overdue = now >= shape.ends && now >= checkers.recovery_period.deadline_ms();
+        let mut deadline = shape.ends.max(checkers.recovery_period.deadline_ms());
+        // A client that has ended just before the deadline may have left a long poll behind.
+        if rule == Rule::Conservation && !checkers.has_overdue_request(remaining_nodes) {
+            deadline += saturating_u64(LONG_POLL_MAX.as_millis());
+        }
+        let is_overdue = now >= deadline;
         if is_overdue {
             checkers.record_violation(rule, format!("not caught up in the end: {description}"));
         }
