@@ -133,19 +133,14 @@ impl Frame {
     /// messages between nodes below that size, but the answer of a state machine can exceed it.
     pub fn encode(&self) -> Result<Bytes, WireError> {
         let mut bytes = Vec::with_capacity(HEADER_BYTES + self.estimated_body_bytes());
-        self.encode_into(&mut bytes, FRAME_BYTES_MAX)?;
-        Ok(Bytes::from(bytes))
-    }
-
-    /// Appends the frame to `bytes`. Fails, and leaves `bytes` unchanged, if the body is longer than `body_bytes_max`.
-    pub(crate) fn encode_into(&self, bytes: &mut Vec<u8>, body_bytes_max: usize) -> Result<(), WireError> {
         match self {
-            Frame::Message(message) => encode_frame(KIND_MESSAGE, message, bytes, body_bytes_max),
+            Frame::Message(message) => encode_frame(KIND_MESSAGE, message, &mut bytes, FRAME_BYTES_MAX),
             Frame::Request { id, request } => {
-                encode_frame(KIND_REQUEST, &(id, request), bytes, body_bytes_max)
+                encode_frame(KIND_REQUEST, &(id, request), &mut bytes, FRAME_BYTES_MAX)
             }
-            Frame::Reply { id, reply } => encode_frame(KIND_REPLY, &(id, reply), bytes, body_bytes_max),
-        }
+            Frame::Reply { id, reply } => encode_frame(KIND_REPLY, &(id, reply), &mut bytes, FRAME_BYTES_MAX),
+        }?;
+        Ok(Bytes::from(bytes))
     }
 
     /// Returns the capacity to reserve for the body. It is exact for a request or a reply, and an estimate for a message,
@@ -182,12 +177,19 @@ pub(crate) fn reply_body_bytes(id: u64, reply: &Reply) -> usize {
     codec::encoded_length(&(id, reply))
 }
 
+/// Appends a [`Frame::Request`] to `bytes`, without moving the request into a frame. It may have [`REQUEST_BYTES_MAX`].
+#[cfg(feature = "quic-base")]
+pub(crate) fn encode_request(id: u64, request: &Request, bytes: &mut Vec<u8>) -> Result<(), WireError> {
+    encode_frame(KIND_REQUEST, &(&id, request), bytes, REQUEST_BYTES_MAX)
+}
+
 /// Appends a [`Frame::Reply`] to `bytes`, without moving the reply into a frame.
 #[cfg(feature = "quic-base")]
 pub(crate) fn encode_reply(id: u64, reply: &Reply, bytes: &mut Vec<u8>) -> Result<(), WireError> {
     encode_frame(KIND_REPLY, &(&id, reply), bytes, FRAME_BYTES_MAX)
 }
 
+/// Appends a frame to `bytes`. Fails, and leaves `bytes` unchanged, if the body is longer than `body_bytes_max`.
 fn encode_frame(
     kind: u8,
     body: &impl Serialize,

@@ -38,7 +38,7 @@ impl Client {
     ///
     /// Fails if the cluster cannot be reached or rejects the request.
     pub async fn policy(&self) -> Result<Policy, AccessError> {
-        let reply = self.call(Request::policy).await?;
+        let reply = self.call(Request::policy()).await?;
         if !matches!(reply, Reply::Answer { .. }) {
             return Err(ClientError::unexpected_answer(&reply).into());
         }
@@ -101,7 +101,7 @@ impl Client {
         &self,
         query: AccessQuery,
     ) -> Result<(LogIndex, AccessAnswer), ClientError> {
-        let reply = self.call(|| NodeRequest::Access(query.clone()).into()).await?;
+        let reply = self.call(NodeRequest::Access(query).into()).await?;
         let Reply::Answer { applied: applied_index, .. } = reply else {
             return Err(ClientError::unexpected_answer(&reply));
         };
@@ -204,7 +204,7 @@ impl Client {
         required_feature_level: u16,
         request: Request,
     ) -> Result<(), AccessError> {
-        match self.call(|| request.clone()).await? {
+        match self.call(request).await? {
             Reply::Done { .. } => Ok(()),
             // The answer is a policy error, unless a node of an earlier release has passed the request to its state machine.
             reply @ Reply::Answer { .. } => {

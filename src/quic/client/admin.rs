@@ -58,7 +58,7 @@ impl Client {
     ///
     /// Fails like [`Client::members`].
     pub async fn members_of_any_node(&self) -> Result<Members, ClientError> {
-        match self.call(|| Request::Members).await? {
+        match self.call(Request::Members).await? {
             Reply::Members(members) => Ok(*members),
             other => Err(ClientError::unexpected_answer(&other)),
         }
@@ -116,7 +116,7 @@ impl Client {
             return Ok(Some(target));
         }
         let operation_client = self.begin_compound_operation().await?;
-        let leader = match operation_client.call(|| Request::HandOver { to: target }).await? {
+        let leader = match operation_client.call(Request::HandOver { to: target }).await? {
             // The leader has stepped down without learning who the new leader is.
             Reply::HandedOver { leader: None } => operation_client.members().await?.leader,
             Reply::HandedOver { leader } => leader,
@@ -151,7 +151,7 @@ impl Client {
                 return Ok(members_before);
             }
             // `None` if the leader has accepted the request, although the change may not be complete yet.
-            let rejection = match operation_client.call(&make_request).await {
+            let rejection = match operation_client.call(make_request()).await {
                 Ok(Reply::Done { .. }) => None,
                 Ok(other) => return Err(ClientError::unexpected_answer(&other)),
                 Err(ClientError::Rejected(rejection)) => Some(rejection),
@@ -230,8 +230,7 @@ impl Client {
         let mut unknown_outcome_error = None;
         loop {
             let command = Box::new(Command::SetFeatureLevel { from: expected_level, to: target_level });
-            let make_request = || Request::Propose(Proposal::Metadata(command.clone()));
-            let refusal = match self.call(make_request).await {
+            let refusal = match self.call(Request::Propose(Proposal::Metadata(command))).await {
                 // The command is committed, and the metadata state machine has applied or refused it.
                 Ok(Reply::Ordered { answer, .. }) => match *answer {
                     Ok(_) => return Ok(()),

@@ -109,7 +109,7 @@ impl Connections {
     pub(super) async fn request(
         &self,
         stream: &RequestStream,
-        request: Request,
+        request: &Request,
         deadline: Instant,
     ) -> Result<Reply, Failure> {
         let result = stream.request(request, deadline).await;
@@ -142,7 +142,7 @@ impl Connections {
         Err(Failure::NotSent("the connection had the client's previous certificate".to_owned()))
     }
 
-    /// Returns a stream for a request to this address, unless there is no connection by `connect_deadline`.
+    /// Returns a stream to this address, and dials if necessary. Fails if there is no connection by `connect_deadline`.
     ///
     /// If the node has refused the client's certificate, this waits for the next dial until `request_deadline` instead.
     pub(super) async fn stream_to(
@@ -152,9 +152,6 @@ impl Connections {
         request_deadline: Instant,
         stream_kind: StreamKind,
     ) -> Result<RequestStream, Failure> {
-        if let Some(request_stream) = self.existing_stream(address, stream_kind) {
-            return Ok(request_stream);
-        }
         let slot = Arc::clone(lock(&self.slots).entry(address.clone()).or_default());
         let requested_at = Instant::now();
         let generation = self.certificate_generation.get();

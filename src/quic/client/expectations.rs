@@ -76,7 +76,7 @@ impl Expectations {
     ///
     /// A node that reports no lineage passes.
     pub(super) async fn check_lineage(&self, stream: &RequestStream) -> Result<(), DialError> {
-        let reply = match stream.request(NodeRequest::Lineage.into(), Instant::now() + DIAL_TIMEOUT).await {
+        let reply = match stream.request(&NodeRequest::Lineage.into(), Instant::now() + DIAL_TIMEOUT).await {
             Ok(reply) => reply,
             Err(Failure::Refused(reason)) => return Err(DialError { reason, is_rejected: true }),
             Err(Failure::NotSent(reason) | Failure::Lost(reason)) if reason != TIMEOUT_REASON => {

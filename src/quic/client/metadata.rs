@@ -41,7 +41,7 @@ impl Client {
     ///
     /// Fails like [`Client::query`].
     pub async fn metadata(&self) -> Result<(LogIndex, Metadata), ClientError> {
-        match self.call(|| Request::Metadata).await? {
+        match self.call(Request::Metadata).await? {
             Reply::Metadata { applied: applied_index, state: encoded_metadata } => {
                 let metadata = codec::decode_state(&encoded_metadata)
                     .map_err(|error| ClientError::Answer(error.to_string()))?;
@@ -66,7 +66,7 @@ impl Client {
     /// an error.
     pub async fn propose_metadata(&self, command: Command) -> Result<Ordered, ClientError> {
         let proposal = Proposal::Metadata(Box::new(command));
-        match self.call(|| Request::Propose(proposal.clone())).await? {
+        match self.call(Request::Propose(proposal)).await? {
             Reply::Ordered { at, answer } => Ok(Ordered { at, answer: *answer }),
             other => Err(ClientError::unexpected_answer(&other)),
         }
@@ -81,15 +81,14 @@ impl Client {
     ///
     /// Fails like [`Client::query`].
     pub async fn watch_metadata(&self, after: LogIndex) -> Result<Option<Followed>, ClientError> {
-        let make_request = || Request::FollowMetadata { after };
-        match self
-            .call_until(self.time_limit(self.request_timeout()), &make_request, RequestKind::LongPoll)
-            .await
-        {
-            Ok((Reply::Followed { applied, commands }, _attempts)) => {
-                Ok(Some(Followed { applied, commands }))
-            }
-            Ok((other, _attempts)) => Err(ClientError::unexpected_answer(&other)),
+        let mut call = self.prepare_call(
+            Request::FollowMetadata { after },
+            self.request_timeout(),
+            RequestKind::LongPoll,
+        );
+        match self.run_call(&mut call).await {
+            Ok(Reply::Followed { applied, commands }) => Ok(Some(Followed { applied, commands })),
+            Ok(other) => Err(ClientError::unexpected_answer(&other)),
             // The node has compacted the commands.
             Err(ClientError::Rejected(Rejection::Forgotten)) => Ok(None),
             Err(error) => Err(error),
@@ -103,7 +102,7 @@ impl Client {
     /// Returns [`Rejection::NoPartitions`] in [`ClientError::Rejected`] if partitioning is not configured on the
     /// leader. Otherwise fails like [`Client::query`].
     pub async fn explain(&self, node: NodeId) -> Result<Explanation, ClientError> {
-        match self.call(|| Request::Explain { node }).await? {
+        match self.call(Request::Explain { node }).await? {
             Reply::Explained(explanation) => Ok(*explanation),
             other => Err(ClientError::unexpected_answer(&other)),
         }

@@ -24,7 +24,7 @@ use crate::quic::connection::{
 };
 use crate::quic::signal::{SetOnDrop, Signal};
 use crate::quic::task::spawn;
-use crate::wire::{FRAME_BYTES_MAX, Frame, HEADER_BYTES, REQUEST_BYTES_MAX, WireError};
+use crate::wire::{self, FRAME_BYTES_MAX, Frame, HEADER_BYTES, WireError};
 
 /// QUIC priority of the streams that carry no records.
 pub(super) const DEFAULT_PRIORITY: i32 = 0;
@@ -195,7 +195,7 @@ impl RequestStream {
     /// Sends a request, and waits for its reply until `deadline`.
     pub(in crate::quic) async fn request(
         &self,
-        request: Request,
+        request: &Request,
         deadline: Instant,
     ) -> Result<Reply, Failure> {
         let state = &*self.inner.stream_state;
@@ -236,7 +236,7 @@ impl RequestStream {
     }
 
     /// Passes a request to the writer, and returns its ID.
-    fn enqueue(&self, request: Request, deadline: Instant, waker: Waker) -> Result<u64, Failure> {
+    fn enqueue(&self, request: &Request, deadline: Instant, waker: Waker) -> Result<u64, Failure> {
         let state = &self.inner.stream_state;
         let mut pending = lock(&state.pending);
         if pending.is_closed {
@@ -247,8 +247,7 @@ impl RequestStream {
         let id = pending.last_request_id;
         let was_buffer_empty = pending.unwritten_frames.is_empty();
         // A request that exceeds `REQUEST_BYTES_MAX` would make the node close the connection, and so fail all other requests.
-        let encode_result =
-            Frame::Request { id, request }.encode_into(&mut pending.unwritten_frames, REQUEST_BYTES_MAX);
+        let encode_result = wire::encode_request(id, request, &mut pending.unwritten_frames);
         if let Err(error) = encode_result {
             // Free the memory by which the rejected request has grown the buffer.
             pending.unwritten_frames.shrink_to_fit();

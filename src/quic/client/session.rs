@@ -17,7 +17,7 @@ use tokio::time::{Instant as TokioInstant, sleep, timeout_at};
 
 use super::lifecycle::{PendingGuard, Stage};
 use super::watch::HandledAnswer;
-use super::{RequestKind, TimeLimit, expect_committed};
+use super::{PreparedCall, RequestKind, expect_committed};
 use crate::application::kv::Query;
 use crate::base::id::LogIndex;
 use crate::base::primitives::lock;
@@ -272,15 +272,11 @@ impl ClientSession {
             Request::Propose(Proposal::Once { ticket, command: command.clone() })
         };
         // A shutdown already waits for this command, so `AdmittedWrite` sends it even while the client drains.
-        let (reply, retry_state) = self
-            .client
-            .call_until(
-                TimeLimit { now: self.client.now(), deadline },
-                &make_request,
-                RequestKind::AdmittedWrite,
-            )
-            .await?;
-        lock(&self.sequence_numbers).answered(self.client.now(), sequence_number, reply, &retry_state)
+        let mut call =
+            PreparedCall::new(make_request(), RequestKind::AdmittedWrite, self.client.now(), deadline);
+        call.make_retry = Some(&make_request);
+        let reply = self.client.run_call(&mut call).await?;
+        lock(&self.sequence_numbers).answered(self.client.now(), sequence_number, reply, &call.attempts)
     }
 
     /// Assigns the next sequence number, as soon as the limit on commands in flight allows.
@@ -422,14 +418,12 @@ impl Client {
     /// quota. Otherwise fails like [`Client::propose`]. A session whose reply was lost expires by itself. See
     /// `docs/operate/access.md#sessions`.
     pub async fn open_session(&self, lifetime: Duration) -> Result<ClientSession, ClientError> {
-        let make_request = || Request::Propose(Proposal::Open { lifetime });
-        match self
-            .call_until(self.time_limit(self.request_timeout()), &make_request, RequestKind::Plain)
-            .await?
-        {
-            (Reply::Opened { session: id }, retry_state) => {
+        let request = Request::Propose(Proposal::Open { lifetime });
+        let mut call = self.prepare_call(request, self.request_timeout(), RequestKind::Plain);
+        match self.run_call(&mut call).await? {
+            Reply::Opened { session: id } => {
                 // Each attempt opens a session of its own, so only the last one counts.
-                let numbers = Numbers::new(id, LeaseTime::new(lifetime, retry_state.attempt_started_at()));
+                let numbers = Numbers::new(id, LeaseTime::new(lifetime, call.attempts.attempt_started_at()));
                 Ok(ClientSession {
                     end_on_drop: None,
                     client: self.clone(),
@@ -441,8 +435,8 @@ impl Client {
                 })
             }
             // As the reply to `Open`, this means that the session table has no space.
-            (Reply::Expired, _) => Err(ClientError::TooManySessions),
-            (other, _) => Err(ClientError::unexpected_answer(&other)),
+            Reply::Expired => Err(ClientError::TooManySessions),
+            other => Err(ClientError::unexpected_answer(&other)),
         }
     }
 }

@@ -167,7 +167,7 @@ impl Client {
     pub async fn pending_joins(&self) -> Result<Vec<PendingJoin>, ClientError> {
         // A follower may lag behind. Asking for the members makes the client send its next request to the leader.
         self.members().await?;
-        let reply = self.call(|| NodeRequest::Health.into()).await?;
+        let reply = self.call(NodeRequest::Health.into()).await?;
         match Health::from_reply(&reply) {
             Some(health) => Ok(health.pending_joins),
             // An earlier release reports no health.
@@ -269,7 +269,7 @@ impl Client {
         let request = Request::from(NodeRequest::Enroll(enrollment));
         let deadline = Instant::now() + self.request_timeout();
         while Instant::now() < deadline {
-            let reply = client.call(|| request.clone()).await?;
+            let reply = client.call(request.clone()).await?;
             let Reply::Answer { .. } = reply else { return Err(unexpected_response_error(&reply)) };
             // A node of an earlier release passes the request to its state machine, so the answer cannot be decoded.
             match reply.decode_node_reply().ok_or(JoinRefusal::FeatureLevel)? {

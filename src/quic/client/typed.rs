@@ -115,7 +115,7 @@ impl Client {
     ///   applied.
     pub async fn propose(&self, command: Bytes) -> Result<Committed, ClientError> {
         check_command_length(&command)?;
-        expect_committed(self.call(|| Request::Propose(Proposal::Command(command.clone()))).await?)
+        expect_committed(self.call(Request::Propose(Proposal::Command(command))).await?)
     }
 
     /// Runs an encoded, linearizable query.
@@ -215,8 +215,7 @@ impl Client {
         kind: RequestKind,
     ) -> Result<Answered, ClientError> {
         check_command_length(&query)?;
-        let make_request = || Request::Query { query: query.clone() };
-        let (reply, _call) = self.call_until(self.time_limit(timeout), &make_request, kind).await?;
+        let reply = self.run_call(&mut self.prepare_call(Request::Query { query }, timeout, kind)).await?;
         let Reply::Answer { applied, answer } = reply else {
             return Err(ClientError::unexpected_answer(&reply));
         };
@@ -295,7 +294,7 @@ impl<T: Messages> TypedClient<'_, T> {
 
     /// Returns the active version of a cluster that has only the key-value store. Fails if no later version can add `T`.
     async fn active_version_of_kv_store(&self) -> Result<u16, ClientError> {
-        let reply = self.client.call(|| NodeRequest::Health.into()).await?;
+        let reply = self.client.call(NodeRequest::Health.into()).await?;
         let status: Option<MachineStatus> = reply.decode_node_reply();
         // The *rules* of a state machine are its name and its versions.
         let Some(active_rules) = status.and_then(|status| status.in_force) else { return Ok(FIRST_VERSION) };

@@ -83,7 +83,7 @@ impl MetadataFollower {
     pub(super) async fn fetch_ring_size(&self) -> Result<(), ClientError> {
         let feature_level = unpoisoned(self.local_copy.read()).metadata.feature_level();
         if self.ring_size.get().is_none() && feature_level >= CONFIGURABLE_RING_SIZE {
-            let reply = self.client.call(|| NodeRequest::VirtualNodes.into()).await?;
+            let reply = self.client.call(NodeRequest::VirtualNodes.into()).await?;
             let prescribed_count: Option<u32> =
                 reply.decode_node_reply().ok_or_else(|| ClientError::unexpected_answer(&reply))?;
             let ring_size = match prescribed_count {

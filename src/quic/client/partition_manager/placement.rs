@@ -32,7 +32,7 @@ impl PartitionManager {
         else {
             return Ok(());
         };
-        match client.call(|| NodeRequest::SetReplicationFactor(change).into()).await? {
+        match client.call(NodeRequest::SetReplicationFactor(change).into()).await? {
             // The log entry was applied, but has no effect after a concurrent change of the topic. So the metadata is checked below.
             Reply::Done { .. } => {}
             // The result of a metadata command.
@@ -66,7 +66,7 @@ impl PartitionManager {
     /// Returns [`ClientError::NotUpgraded`] if the node that answers runs a release before 0.1.5. Otherwise fails like
     /// [`Client::explain`](crate::quic::Client::explain).
     pub async fn moves(&self) -> Result<MoveList, ClientError> {
-        let reply = self.client.call(|| NodeRequest::ListMoves.into()).await?;
+        let reply = self.client.call(NodeRequest::ListMoves.into()).await?;
         reply
             .decode_node_reply()
             .ok_or_else(|| ClientError::NotUpgraded("it needs release 0.1.5 on all nodes".to_owned()))
