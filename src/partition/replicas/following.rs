@@ -20,9 +20,7 @@ impl Replicas {
         fetches_by_leader: &mut SortedMap<NodeId, Vec<(PartitionId, Fetch)>>,
     ) {
         let Some((leader, fetch)) = self.next_fetch(id) else { return };
-        // The size of the response is unknown, so only the bytes that already wait for the disk count.
-        let additional_bytes = 0;
-        if self.is_disk_busy(additional_bytes) {
+        if self.is_disk_busy_for_fetch() {
             // The partition is processed again when the disk has completed a write, or has free space.
             self.postponed.insert(id);
             // A full disk also counts as busy. The fetch then only asks for the leader's log start, so it is sent anyway.

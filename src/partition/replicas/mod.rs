@@ -175,6 +175,10 @@ pub struct Replicas {
     open_bytes: usize,
     /// Bytes of records in the closed write batch that is not durable yet.
     in_flight_bytes: usize,
+    /// The part of `open_bytes` that comes from producers. The rest was fetched from leaders.
+    open_produced_bytes: usize,
+    /// The part of `in_flight_bytes` that comes from producers.
+    in_flight_produced_bytes: usize,
     /// Disk space that the records of this process have taken, and its limit.
     usage: Usage,
     /// The deadline of each replica that has one.
@@ -238,6 +242,8 @@ impl Replicas {
             unwritten: BTreeSet::new(),
             open_bytes: 0,
             in_flight_bytes: 0,
+            open_produced_bytes: 0,
+            in_flight_produced_bytes: 0,
             usage: Usage::default(),
             timers: BTreeSet::new(),
             upstreams: Upstreams::default(),
@@ -421,6 +427,9 @@ impl Replicas {
                     hosted.producers.note(&batch, hosted.replica.high_watermark());
                     hosted.tail.push(&mut self.tails, id, batch.clone());
                     self.open_bytes += record_bytes;
+                    if hosted.replica.leads().is_some() {
+                        self.open_produced_bytes += record_bytes;
+                    }
                     let is_catching_up = !hosted.replica.view().partition.in_sync.contains(&self.own);
                     self.usage.count_accepted(record_bytes, is_catching_up);
                     self.queue_change(id, What::Append(batch));

@@ -290,8 +290,8 @@ impl Replicas {
     }
 
     fn check_capacity(&self, batch_bytes: usize) -> Result<(), PartitionRequestError> {
-        let is_busy =
-            self.is_disk_busy(batch_bytes) || self.waiting_producer_count >= self.settings.waiting_max;
+        let has_too_many_requests = self.waiting_producer_count >= self.settings.waiting_max;
+        let is_busy = self.is_disk_busy_for_batch(batch_bytes) || has_too_many_requests;
         if is_busy { Err(PartitionRequestError::Busy) } else { Ok(()) }
     }
 

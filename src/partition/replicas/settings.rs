@@ -27,7 +27,7 @@ pub struct Settings {
     /// Maximum size of a batch in bytes. A larger one is rejected as `TooLarge`.
     pub batch_bytes_max: usize,
     /// Maximum bytes of records that may wait to be written to disk. Above this limit the node applies backpressure:
-    /// producers get the error `Busy`, and followers stop fetching.
+    /// producers get the error `Busy`, and followers stop fetching. Producers can use half of it even if fetched records fill it.
     pub unwritten_bytes_max: usize,
     /// Maximum number of pending produce requests. Above this limit, requests fail with `Busy`.
     ///

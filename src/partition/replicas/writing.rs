@@ -62,9 +62,24 @@ impl Replicas {
         core::mem::take(&mut self.deleted_bytes)
     }
 
-    /// Returns whether the disk is full, or would have too many bytes to write after adding `additional_bytes`.
-    pub(super) fn is_disk_busy(&self, additional_bytes: usize) -> bool {
-        let unwritten_bytes = self.open_bytes + self.in_flight_bytes + additional_bytes;
+    /// Returns whether followers must wait before they fetch. The size of a response is unknown, so it does not count.
+    pub(super) fn is_disk_busy_for_fetch(&self) -> bool {
+        self.is_disk_busy(self.open_bytes + self.in_flight_bytes)
+    }
+
+    /// Returns whether a producer's batch of this size must be rejected.
+    ///
+    /// Followers that catch up refill the write buffer as soon as a write completes, which would starve the producers. So
+    /// fetched records count for at most half of the space that the batch leaves.
+    pub(super) fn is_disk_busy_for_batch(&self, batch_bytes: usize) -> bool {
+        let produced_bytes = self.open_produced_bytes + self.in_flight_produced_bytes;
+        let fetched_bytes = (self.open_bytes + self.in_flight_bytes).saturating_sub(produced_bytes);
+        let fetched_bytes_max = self.settings.unwritten_bytes_max.saturating_sub(batch_bytes) / 2;
+        self.is_disk_busy(produced_bytes + fetched_bytes.min(fetched_bytes_max) + batch_bytes)
+    }
+
+    /// Returns whether the disk is full, or `unwritten_bytes` are too many to wait for it.
+    fn is_disk_busy(&self, unwritten_bytes: usize) -> bool {
         unwritten_bytes > self.settings.unwritten_bytes_max
             || self.is_disk_full
             || self.usage.is_at_byte_limit()
@@ -89,6 +104,7 @@ impl Replicas {
             }
         }
         self.in_flight_bytes = record_bytes;
+        self.in_flight_produced_bytes = core::mem::take(&mut self.open_produced_bytes);
         let marks =
             Marks { marks: replica_marks, bytes: record_bytes, accepted_bytes: self.usage.accepted_bytes };
         (high_watermark_changes, marks)
@@ -98,6 +114,7 @@ impl Replicas {
     pub fn written(&mut self, marks: Marks) {
         let Marks { marks: replica_marks, bytes: record_bytes, accepted_bytes } = marks;
         self.in_flight_bytes = self.in_flight_bytes.saturating_sub(record_bytes);
+        self.in_flight_produced_bytes = self.in_flight_produced_bytes.min(self.in_flight_bytes);
         // All records that had been accepted when the batch was closed are durable now.
         self.usage.written_bytes = self.usage.written_bytes.max(accepted_bytes);
         self.resume_postponed_fetches();

@@ -91,6 +91,26 @@ fn follower_with_slow_disk_stops_fetching_until_write_completes() {
 }
 
 #[test]
+fn fetched_records_leave_half_of_the_write_buffer_to_producers() {
+    let batch_bytes = produce(&["a"], None).records.len();
+    for (fetched_bytes, accepted_count) in [(0, 5), (100 * batch_bytes, 3)] {
+        let mut world =
+            World::new(1, Settings { unwritten_bytes_max: 5 * batch_bytes, ..Settings::default() });
+        world.run();
+        // The second round shows that a completed write frees the buffer.
+        for _ in 0..2 {
+            world.hosts.get_mut(&id(1)).unwrap().replicas.open_bytes = fetched_bytes;
+            let requests: Vec<RequestId> = (0..6).map(|_| world.produce(1, 0, &["a"])).collect();
+            world.run();
+            assert_eq!(
+                requests.iter().filter(|request| world.replies[*request].is_ok()).count(),
+                accepted_count
+            );
+        }
+    }
+}
+
+#[test]
 fn reregistered_process_starts_with_empty_logs() {
     let mut world = World::new(1, Settings::default());
     world.run();
