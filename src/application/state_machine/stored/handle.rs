@@ -206,6 +206,9 @@ impl DatabaseHandle {
                 engine.continue_transfer(last_log_index, maintenance.chunk, &mut round)?;
             }
             engine.fill_report(&mut round);
+            if engine.readers.revoke_outdated_transfers(maintenance.now, round.resources.is_full) {
+                engine.transfer_source.on_readers_revoked();
+            }
             round.request = engine.encode_next_request(round.report.gap, maintenance.feature_level);
             Ok(round)
         })

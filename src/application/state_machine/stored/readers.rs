@@ -7,6 +7,9 @@
 //!
 //! A reader that retains more is *revoked*: it loses its view, and its reads fail. Events and metrics call it *dropped*.
 //! A reader that is faster than the writers is never revoked, and a stuck one is revoked early.
+//!
+//! A short command can delete a large state, whose pages a transfer then retains for as long as it runs. So on a full disk, any
+//! command revokes the transfers that began before it. If the disk stays full, the next transfer may run twice as long.
 
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
@@ -25,6 +28,9 @@ use crate::base::time::Instant;
 /// The error of a revoked reader.
 const REVOKED_MESSAGE: &str =
     "too much was written while it was being read; read faster, write less, or free disk space";
+
+/// Lower bound of [`Readers::transfer_grace`] after a revocation.
+const TRANSFER_GRACE_MIN: Duration = Duration::from_secs(1);
 
 /// The purpose for which a node reads its [`Database`](super::Database).
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize, thiserror::Error)]
@@ -162,11 +168,16 @@ struct Registration {
     written_bytes_at_start: u64,
     /// Usable disk space when the reader began, if it was known.
     usable_bytes_at_start: Option<u64>,
-    /// Time of the first round of maintenance after the reader began, from which a query's timeout counts. `None` until then.
+    /// Time of the first round of maintenance after the reader began, from which its age counts. `None` until then.
     timeout_counts_from: Option<Instant>,
 }
 
 impl Registration {
+    /// Returns the age of the reader in a round of maintenance.
+    fn age(&mut self, now: Instant) -> Duration {
+        now.saturating_since(*self.timeout_counts_from.get_or_insert(now))
+    }
+
     fn is_open(&self) -> bool {
         self.reader.strong_count() > 0 && self.view.strong_count() > 0
     }
@@ -183,6 +194,8 @@ pub(super) struct Readers {
     pub(super) revoked_count: u64,
     /// The last reader that was revoked, until a round of maintenance reports it.
     pub(super) unreported_revocation: Option<DatabaseReader>,
+    /// Age up to which a transfer survives a command on the full disk. It is zero until one was revoked for that reason.
+    transfer_grace: Duration,
 }
 
 impl Readers {
@@ -234,6 +247,30 @@ impl Readers {
         self.revoked_count > previous_revoked_count
     }
 
+    /// On a full disk, revokes the transfers that may retain deleted rows. Returns whether there were any.
+    pub(super) fn revoke_outdated_transfers(&mut self, now: Instant, is_disk_full: bool) -> bool {
+        if !is_disk_full {
+            self.transfer_grace = Duration::ZERO;
+            return false;
+        }
+        let grace = self.transfer_grace;
+        let previous_revoked_count = self.revoked_count;
+        for mut registration in core::mem::take(&mut self.registrations) {
+            let Some(reader) = registration.reader.upgrade() else { continue };
+            if matches!(registration.purpose, DatabaseReader::Transfer(_)) && !reader.is_revoked() {
+                let age = registration.age(now);
+                let is_outdated = registration.written_bytes_at_start < self.written_bytes;
+                if is_outdated && age >= grace {
+                    reader.revoke();
+                    self.record_revocation(registration.purpose);
+                    self.transfer_grace = self.transfer_grace.max(2 * age).max(TRANSFER_GRACE_MIN);
+                }
+            }
+            self.registrations.push(registration);
+        }
+        self.revoked_count > previous_revoked_count
+    }
+
     pub(super) fn record_revocation(&mut self, purpose: DatabaseReader) {
         self.revoked_count += 1;
         self.unreported_revocation = Some(purpose);
@@ -245,9 +282,7 @@ impl Readers {
             if registration.purpose != DatabaseReader::Query {
                 continue;
             }
-            let counts_from = *registration.timeout_counts_from.get_or_insert(now);
-            let age = now.saturating_since(counts_from);
-            if age >= timeout
+            if registration.age(now) >= timeout
                 && let Some(reader) = registration.reader.upgrade()
             {
                 reader.deadline.expire();

@@ -24,6 +24,7 @@ use super::*;
 use crate::application::state_machine::{Context, QueryContext, RestoreError, StateMachine};
 use crate::base::id::NodeId;
 use crate::base::primitives::to_usize;
+use crate::base::time::Instant;
 
 /// Keeps each command as a row, with the version that has applied it, or 0 if the binary lacks that.
 #[derive(Clone)]
@@ -717,6 +718,32 @@ fn full_database_is_synced_once_after_a_view_has_closed() {
     assert_eq!(syncs_of_round(), 0);
     drop(view);
     assert_eq!([syncs_of_round(), syncs_of_round()], [1, 0]);
+}
+
+#[test]
+fn command_on_a_full_disk_revokes_a_transfer_and_doubles_the_time_of_the_next() {
+    let mut stored = after(1..=1, &[b"row"]);
+    stored.handle.lock().space = space_with_free(60);
+    let mut indexes = (3..).map(LogIndex::new);
+    let mut now = Instant::ORIGIN;
+    // Returns in which of eight rounds a new reader is revoked, if a command precedes the round with this number.
+    let mut round_of_revocation = |purpose, command_round| {
+        let reader = stored.handle.commit_and_read(|engine| engine.open_reader(purpose)).unwrap();
+        (0..8).find(|round| {
+            if *round == command_round {
+                drop(stored.apply(indexes.next().unwrap(), b"deletion"));
+            }
+            now = now + Duration::from_secs(1);
+            stored.handle.maintain(MaintenanceInput { now, ..MaintenanceInput::default() }).unwrap();
+            reader.is_revoked()
+        })
+    };
+    let transfer = DatabaseReader::Transfer(NodeId::new(1).unwrap());
+    assert_eq!(round_of_revocation(DatabaseReader::Backup, 0), None);
+    assert_eq!(round_of_revocation(transfer, 8), None);
+    assert_eq!(round_of_revocation(transfer, 2), Some(2));
+    assert_eq!(round_of_revocation(transfer, 0), Some(4));
+    assert_eq!(round_of_revocation(transfer, 0), None);
 }
 
 #[test]
