@@ -20,7 +20,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [browser, chapter, coverage, deny, fuzz, package, peers, releases, sqlite]
+        stage: [benchmarks, browser, chapter, coverage, deny, fuzz, package, releases, sqlite]
     steps:
       - uses: actions/checkout@v4
         with:
