@@ -417,6 +417,7 @@ impl Client {
     /// Returns [`ClientError::TooManySessions`] if the cluster's session table is full, or if this client has its
     /// quota. Otherwise fails like [`Client::propose`]. A session whose reply was lost expires by itself. See
     /// `docs/operate/access.md#sessions`.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "a reply of any other kind is equally wrong")]
     pub async fn open_session(&self, lifetime: Duration) -> Result<ClientSession, ClientError> {
         let request = Request::Propose(Proposal::Open { lifetime });
         let mut call = self.prepare_call(request, self.request_timeout(), RequestKind::Plain);
