@@ -226,16 +226,17 @@ impl ProbeListener {
         let nonce_arrival = async {
             // Without the extra byte, a longer datagram could be truncated to the nonce.
             let mut datagram = [0; size_of::<Nonce>() + 1];
-            while let Ok(length) = socket.recv(&mut datagram).await {
+            loop {
+                let length = socket.recv(&mut datagram).await?;
                 if datagram[..length] == *nonce {
-                    break;
+                    return Ok(());
                 }
             }
         };
         let reason = match &inspection.probed_addresses {
             Ok(addresses) => {
-                if timeout(ProbeListener::ARRIVAL_TIMEOUT, nonce_arrival).await.is_ok() {
-                    return Ok(());
+                if let Ok(receive_result) = timeout(ProbeListener::ARRIVAL_TIMEOUT, nonce_arrival).await {
+                    return receive_result.map_err(JoinError::Socket);
                 }
                 let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
                 format!("its UDP datagram to {} does not arrive", addresses.join(" and "))
@@ -246,5 +247,32 @@ impl ProbeListener {
             "the member cannot reach this host at {advertised_address} ({reason}): pass an address that it can reach to --address, \
              and open that port"
         )))
+    }
+}
+
+#[cfg(all(test, feature = "config-base"))]
+mod tests {
+    use super::*;
+
+    /// Method: the listener sends to a socket that is connected elsewhere, so its next receive fails with `ECONNREFUSED`.
+    #[tokio::test]
+    async fn receive_error_is_not_the_arrival_of_the_probe() {
+        let refusing_socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let refusing_address = refusing_socket.local_addr().unwrap();
+        refusing_socket.connect(refusing_address).unwrap();
+        let listener = ProbeListener::open("127.0.0.1:0".parse().unwrap());
+        let socket = listener.socket.as_ref().unwrap();
+        socket.connect(refusing_address).await.unwrap();
+        socket.send(b"refused").await.unwrap();
+
+        let address = socket.local_addr().unwrap();
+        let inspection = Inspection {
+            probed_addresses: Ok(vec![address]),
+            replaced_member: None,
+            silent: Vec::new(),
+            settings: Vec::new(),
+        };
+        let result = listener.verify(&address.to_string().parse().unwrap(), &inspection, &[7; 16]).await;
+        assert!(result.is_err());
     }
 }
