@@ -7,7 +7,7 @@ use bytes::Bytes;
 use rivven_cluster::access::DenialKind;
 use rivven_cluster::history::Change;
 use rivven_cluster::id::LogIndex;
-use rivven_cluster::kv::{Entry, Range, Refusal, Scan};
+use rivven_cluster::kv::{Entry, Page, Range, Refusal, Scan};
 use rivven_cluster::quic::{Client, ClientError, Watch};
 use tokio::time::sleep;
 
@@ -114,24 +114,29 @@ async fn resync(
     printed_keys: &BTreeSet<Bytes>,
 ) -> Result<(Vec<Change<Entry>>, Watch), ClientError> {
     let mut pager = Pager::current(client, range.clone());
-    let mut changes = Vec::new();
-    // The log index at which the last page was read. There is always a page, so the default is overwritten.
-    let mut read_index = LogIndex::default();
-    let mut deleted_keys = printed_keys.clone();
+    let mut pages = Vec::new();
     while let Some(page) = pager.next_page().await? {
-        read_index = page.at;
-        for (key, entry) in page.entries {
-            deleted_keys.remove(&key);
-            changes.push(Change { at: entry.modified, key, before: None, after: Some(entry) });
-        }
+        pages.push(page);
     }
-    changes.extend(deleted_keys.into_iter().map(|key| Change {
-        at: read_index,
-        key,
-        before: None,
-        after: None,
-    }));
-    Ok((changes, client.watch(range.clone(), Some(read_index)).await?))
+    let (changes, complete_index) = changes_in(pages, printed_keys);
+    Ok((changes, client.watch(range.clone(), Some(complete_index)).await?))
+}
+
+/// Converts the pages of a range into changes. Also returns the log index up to which they include every change.
+///
+/// That is the index of the first page. After a compaction, the other pages have a later one.
+fn changes_in(pages: Vec<Page>, printed_keys: &BTreeSet<Bytes>) -> (Vec<Change<Entry>>, LogIndex) {
+    let complete_index = pages.first().expect("even an empty range has a page").at;
+    let mut changes = Vec::new();
+    let mut deleted_keys = printed_keys.clone();
+    for (key, entry) in pages.into_iter().flat_map(|page| page.entries) {
+        deleted_keys.remove(&key);
+        changes.push(Change { at: entry.modified, key, before: None, after: Some(entry) });
+    }
+    for key in deleted_keys {
+        changes.push(Change { at: complete_index, key, before: None, after: None });
+    }
+    (changes, complete_index)
 }
 
 /// Returns the output line of a change.
@@ -147,4 +152,16 @@ fn format_change(change: &Change<Entry>, format: &Format) -> Result<Vec<u8>, Fai
         Some(entry) => tab_separated_line(&[index.as_bytes(), &b"put"[..], key, &entry.value[..]]),
         None => tab_separated_line(&[index.as_bytes(), &b"delete"[..], key]),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn watch_resumes_at_the_first_page_if_later_pages_are_newer() {
+        let page_at = |index| Page { entries: Vec::new(), at: LogIndex::new(index), next: None };
+        let (_, complete_index) = changes_in(vec![page_at(5), page_at(9)], &BTreeSet::new());
+        assert_eq!(complete_index, LogIndex::new(5));
+    }
 }
