@@ -2,7 +2,7 @@
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
-use std::process::Output;
+use std::process::{Command, Output};
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
 
@@ -198,6 +198,7 @@ fn only_one_process_holds_a_lock_at_a_time() {
         assert_eq!(ended.status.code(), Some(code), "{command}: {}", text(&ended.stderr));
     }
     assert_eq!(rivven(&["lock", "codes", "--config", &nodes.config(1)]).status.code(), Some(2));
+    exit_code_survives_an_ignored_sigchld(&nodes);
     nodes.until_places(RECIPE_PREFIX, 0);
 
     // Without a majority, the lease cannot be renewed. The command would not end by itself.
@@ -208,6 +209,15 @@ fn only_one_process_holds_a_lock_at_a_time() {
     assert_eq!(holder.ends(), Some(124));
     let output = holder.lines.recv_timeout(PATIENCE);
     assert_eq!(output, Err(RecvTimeoutError::Disconnected), "the command has ended as well");
+}
+
+fn exit_code_survives_an_ignored_sigchld(nodes: &Nodes) {
+    let ended = Command::new("bash")
+        .args(["-c", r#"trap '' CHLD; exec "$0" "$@""#, env!("CARGO_BIN_EXE_rivven-cluster")])
+        .args(["lock", "codes", "--config", &nodes.config(1), "--", "sh", "-c", "exit 7"])
+        .output()
+        .expect("bash runs");
+    assert_eq!(ended.status.code(), Some(7), "{}", text(&ended.stderr));
 }
 
 fn a_lock_passes_on_in_order(nodes: &Nodes) {

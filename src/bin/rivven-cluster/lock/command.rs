@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, getpid, kill_process};
 use tokio::process::{Child, Command};
-use tokio::signal::unix::SignalKind;
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::processes::{become_subreaper, descendants, signal_descendants};
@@ -55,6 +55,9 @@ impl RunningCommand {
     /// Starts the guard, which starts the command with the fencing token in its environment. If that fails, the guard reports it.
     pub fn start(command: &[OsString], fencing_token: u64) -> io::Result<RunningCommand> {
         become_subreaper()?;
+        // If SIGCHLD is ignored, the kernel discards the exit codes of children. The handler outlives its stream, and the guard
+        // then starts with the default action.
+        drop(signal(SignalKind::child())?);
         let has_terminal = File::open("/dev/tty").is_ok();
         let has_own_process_group = !has_terminal;
         // The guard is a subcommand of this binary. `/proc/self/exe` works even if an upgrade has replaced the file.
@@ -105,12 +108,10 @@ impl RunningCommand {
     fn send_signal(&self, kind: SignalKind) {
         let Some(signal) = Signal::from_named_raw(kind.as_raw_value()) else { return };
         let Some(guard_pid) = self.guard_pid() else { return };
-        if descendants(guard_pid).is_empty() {
-            // The guard has not started the command yet. The signal terminates the guard, so the command never starts.
-            if let Some(pid) = Pid::from_raw(guard_pid) {
-                let _ = kill_process(pid, signal);
-            }
-            return;
+        // The guard handles signals only from just before it starts the command. An earlier one terminates the guard, so the
+        // command never starts.
+        if let Some(pid) = Pid::from_raw(guard_pid) {
+            let _ = kill_process(pid, signal);
         }
         let denied_pids = signal_descendants(guard_pid, signal);
         if !denied_pids.is_empty() {

@@ -30,7 +30,7 @@ use serde_json::{Value, json};
 use tokio::signal::unix::SignalKind;
 use tokio::time::{Instant, sleep, timeout};
 
-use self::command::{FORWARDED_SIGNALS, RunningCommand, exit_code_of_signal};
+use self::command::{EXIT_UNKNOWN, FORWARDED_SIGNALS, RunningCommand, exit_code_of_signal};
 pub use self::guard::{GuardOptions, guard};
 use self::holders::publish_description;
 use crate::connection::ConnectionOptions;
@@ -46,7 +46,7 @@ const EXIT_RESIGNED: u8 = 0;
 const EXIT_NOT_FREE: u8 = 123;
 /// Exit code if the lease was lost.
 const EXIT_LEASE_LOST: u8 = 124;
-/// Exit code if this process fails, usually before it starts the command. Unlike 1, commands rarely use it themselves.
+/// Exit code if this process fails before it starts the command. Unlike 1, commands rarely use it themselves.
 const EXIT_NOT_STARTED: u8 = 125;
 /// Maximum time between SIGTERM and SIGKILL.
 const GRACE_PERIOD_MAX: Duration = Duration::from_secs(10);
@@ -69,7 +69,8 @@ Exit codes: that of the command, 128 + N after signal N, or
   124  the lease was lost, so the command and its descendants were killed
   125  the command was not started; standard error has the reason
   126  the command cannot be executed
-  127  the command was not found";
+  127  the command was not found
+  255  the exit code of the command is unknown";
 
 const TIMEOUT_HELP: &str = "Time to wait for the cluster to answer [default: 30s], and the default of --wait. It does not limit the command";
 
@@ -418,28 +419,31 @@ impl LockWaiter<'_> {
             publish_description(&lease, self.command).await;
             let acquisition = self.kind.acquire(&lease_with_timeout, self.name);
             // With a command, the JSON lines go to standard error, where a notice would confuse the script that reads them.
-            if self.lease_options.json && !self.command.is_empty() {
-                return acquisition.await;
+            let held_lock = if self.lease_options.json && !self.command.is_empty() {
+                acquisition.await?
+            } else {
+                let name = self.name;
+                let subcommand = self.kind.subcommand();
+                let awaited = format!("the holder of {name:?}; `{subcommand} {name:?} --show` names it");
+                with_wait_notice(&awaited, acquisition).await?
+            };
+            // The time in the description changes from "waiting since" to "held since".
+            publish_description(&lease, self.command).await;
+            // During an outage, that request can outlast the lease.
+            if lease.remaining().is_none() {
+                return Err(ClientError::LeaseLost);
             }
-            let name = self.name;
-            let subcommand = self.kind.subcommand();
-            with_wait_notice(
-                &format!("the holder of {name:?}; `{subcommand} {name:?} --show` names it"),
-                acquisition,
-            )
-            .await
+            Ok(held_lock)
         };
         let wait_outcome = tokio::select! {
+            // After a signal, the command must not start even if the lock is held.
+            biased;
+            signal = signals.next() => WaitOutcome::Signalled(signal),
             result = attempt => match result {
-                Ok(held_lock) => {
-                    // The time in the description changes from "waiting since" to "held since".
-                    publish_description(&lease, self.command).await;
-                    return Ok(WaitOutcome::Held(Box::new(held_lock)));
-                }
+                Ok(held_lock) => return Ok(WaitOutcome::Held(Box::new(held_lock))),
                 Err(ClientError::NotFree) => WaitOutcome::NotFree,
                 Err(error) => return Err(error),
             },
-            signal = signals.next() => WaitOutcome::Signalled(signal),
         };
         let queue_prefix = self.kind.queue().prefix(self.name);
         // Without an answer in time, the queue entry is deleted when the lease expires.
@@ -489,7 +493,7 @@ async fn run_command(
                 Ok(exit_code) => return Some(exit_code),
                 Err(error) => {
                     eprintln!("error: cannot wait for the command: {error}");
-                    return Some(EXIT_NOT_STARTED);
+                    return Some(EXIT_UNKNOWN);
                 }
             },
             kill_at = &mut lease_loss => {
