@@ -41,7 +41,7 @@ const ANY_MACHINE_KEY: &[u8] = OWN_QUERY_PREFIX;
 ///
 /// The wrapper changes the snapshot format. To introduce it in an existing cluster, use
 /// [`map_since`](WithMap::map_since) or [`machine_since`](WithMap::machine_since).
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct WithMap<S> {
     store: KeyValue,
     machine: S,
@@ -53,7 +53,7 @@ pub struct WithMap<S> {
 }
 
 /// Which of the two parts each version of the state machine includes.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 struct Layout {
     /// First version that includes the store.
     store_since: u16,
@@ -104,17 +104,17 @@ impl Layout {
     }
 }
 
+impl<S: Default> Default for WithMap<S> {
+    fn default() -> WithMap<S> {
+        with_empty_store(S::default())
+    }
+}
+
 impl<S: StateMachine> WithMap<S> {
     /// Combines `machine` with an empty key-value store.
     #[must_use]
     pub fn new(machine: S) -> WithMap<S> {
-        WithMap {
-            store: KeyValue::default(),
-            machine,
-            layout: Layout { store_since: FIRST_VERSION, machine_since: FIRST_VERSION },
-            version: FIRST_VERSION,
-            last_machine_change_index: LogIndex::default(),
-        }
+        with_empty_store(machine)
     }
 
     /// Enables the store only from `version` on, for a cluster that has run your state machine alone.
@@ -429,6 +429,17 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     }
 }
 
+/// Like [`WithMap::new`], but without the bound on `S`, which `Default` lacks.
+fn with_empty_store<S>(machine: S) -> WithMap<S> {
+    WithMap {
+        store: KeyValue::default(),
+        machine,
+        layout: Layout { store_since: FIRST_VERSION, machine_since: FIRST_VERSION },
+        version: FIRST_VERSION,
+        last_machine_change_index: LogIndex::default(),
+    }
+}
+
 /// Prefixes a key of the machine, so that waiting queries do not confuse it with a key of the store.
 fn namespaced_machine_key(key: &[u8]) -> Bytes {
     own_query(key)
@@ -556,6 +567,12 @@ mod tests {
         let mut decoded = copy.decoder().unwrap().decode(1, &both.snapshot()).unwrap();
         assert!(copy.exchange(&mut decoded));
         assert_eq!((copy.machine(), copy.map()), (both.machine(), both.map()));
+    }
+
+    #[test]
+    fn default_begins_at_the_first_version() {
+        let default = WithMap::<Journal>::default().map_since(FIRST_VERSION);
+        assert_eq!(default.snapshot(), WithMap::new(Journal::default()).snapshot());
     }
 
     #[test]
