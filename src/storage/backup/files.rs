@@ -130,9 +130,10 @@ impl BackupFile {
 
 impl<F: Folder> BackupFile<F> {
     fn create_in(folder: F, name: &str) -> Result<BackupFile<F>, BackupError> {
-        let is_name_free = folder.open(name).is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
-        if !is_name_free {
-            return Err(BackupError::Exists(format!("{}/{name}", folder.place())));
+        match folder.open(name) {
+            Ok(_) => return Err(BackupError::Exists(format!("{}/{name}", folder.place()))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error.into()),
         }
         let file_writer = FileWriter { file: folder.create(&temporary_name(name))?, write_offset: 0 };
         Ok(BackupFile {
@@ -328,4 +329,19 @@ fn remove_marker<F: Folder>(folder: &F) -> io::Result<()> {
     folder.sync()?;
     folder.remove(RESTORE_MARKER)?;
     folder.sync()
+}
+
+#[cfg(test)]
+mod tests {
+    use core::assert_matches;
+
+    use super::*;
+
+    /// Method: the directory is a regular file, because a denied permission does not stop the superuser.
+    #[test]
+    fn failure_to_open_is_not_reported_as_an_existing_backup() {
+        let regular_file = tempfile::NamedTempFile::new().unwrap();
+        let folder = SystemFolder::of_others(regular_file.path());
+        assert_matches!(BackupFile::create_in(folder, "backup").err(), Some(BackupError::Io(_)));
+    }
 }
