@@ -215,11 +215,11 @@ pub fn parts(bytes: &[u8]) -> Option<Vec<&[u8]>> {
         return Some(vec![&bytes[OPAQUE_HEADER_BYTES..]]);
     }
     let mut rest = &bytes[CHECKSUM_BYTES..];
-    let mut is_key = true;
     let mut parts = Vec::new();
     while !rest.is_empty() {
-        parts.push(take_part(&mut rest, is_key)?);
-        is_key = !is_key;
+        for is_key in [true, false] {
+            parts.push(take_part(&mut rest, is_key)?);
+        }
     }
     Some(parts)
 }
@@ -359,6 +359,14 @@ mod tests {
         for length in 0..bytes.len() {
             assert!(check_count(&bytes.slice(..length), 3).is_err());
         }
+    }
+
+    #[test]
+    fn batch_that_ends_after_a_key_has_no_parts() {
+        let batch = encode(&[Record { key: Some("key".into()), value: Bytes::new() }]);
+        assert_eq!(parts(&batch), Some(vec![&b"key"[..], b""]));
+        let without_value = write_checksum(BytesMut::from(&batch[..batch.len() - LENGTH_BYTES]));
+        assert_eq!(parts(&without_value), None);
     }
 
     #[test]
