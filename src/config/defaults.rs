@@ -63,15 +63,8 @@ impl NodeFile {
         // All nodes may share one list of peers, which then includes this node.
         self.settings.peers =
             peers.into_iter().filter(|peer| !own_address::leads_to_own_socket(peer, bind_address)).collect();
-        let mut member_addresses = Vec::new();
-        if self.runnable.data_dir.exists() {
-            // Only IP addresses are used, so host names are skipped.
-            for address in self.remembered_addresses() {
-                if let Ok(socket_address) = address.as_str().parse::<SocketAddr>() {
-                    member_addresses.push(socket_address);
-                }
-            }
-        }
+        let member_addresses =
+            if self.runnable.data_dir.exists() { self.remembered_addresses() } else { Vec::new() };
         match own_address::derive(bind_address, &self.settings.peers, &member_addresses) {
             Ok(address) => {
                 self.runnable.advertise_address = peer_name_of(address);

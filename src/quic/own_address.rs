@@ -43,7 +43,7 @@ fn join_addresses(addresses: &BTreeSet<IpAddr>) -> String {
 pub(crate) fn derive<'a>(
     bind_address: SocketAddr,
     peers: impl IntoIterator<Item = &'a PeerName>,
-    member_addresses: &[SocketAddr],
+    member_addresses: &[PeerName],
 ) -> Result<SocketAddr, NoOwnAddress> {
     // An IPv6 wildcard accepts both address families.
     let accepts_family_of = |ip: &IpAddr| bind_address.is_ipv6() || ip.is_ipv4();
@@ -72,11 +72,8 @@ pub(crate) fn derive<'a>(
         sources_by_peer,
         up_ips,
         down_ips,
-        member_ips_on_own_port: member_addresses
-            .iter()
-            .filter(|member| member.port() == bind_address.port())
-            .map(SocketAddr::ip)
-            .collect(),
+        port: bind_address.port(),
+        member_addresses: member_addresses.iter().cloned().collect(),
     };
     host.choose_advertised_ip().map(|ip| SocketAddr::new(ip, bind_address.port()))
 }
@@ -115,8 +112,10 @@ struct HostAddresses {
     up_ips: BTreeSet<IpAddr>,
     /// The addresses of the interfaces that are down.
     down_ips: BTreeSet<IpAddr>,
-    /// The addresses of the cluster's members that have the port of this node, so that each could be this node's own.
-    member_ips_on_own_port: BTreeSet<IpAddr>,
+    /// The port on which this node listens.
+    port: u16,
+    /// The addresses of the cluster's members, including this node.
+    member_addresses: BTreeSet<PeerName>,
 }
 
 impl HostAddresses {
@@ -124,10 +123,11 @@ impl HostAddresses {
     fn choose_advertised_ip(&self) -> Result<IpAddr, NoOwnAddress> {
         let usable_up_ips = self.usable_among(&self.up_ips);
         // The known address is the one that both this host and the list of members have.
-        let own_member_ips = usable_up_ips.intersection(&self.member_ips_on_own_port).copied().collect();
+        let member_ips = self.member_ips_on_own_port();
+        let own_member_ips = usable_up_ips.intersection(&member_ips).copied().collect();
         let known_ip = sole_ip_preferring_v4(&own_member_ips);
         if known_ip.is_none()
-            && let Some(down_ip) = self.down_ips.intersection(&self.member_ips_on_own_port).next()
+            && let Some(down_ip) = self.down_ips.intersection(&member_ips).next()
         {
             return Err(NoOwnAddress::InterfaceDown(*down_ip));
         }
@@ -167,8 +167,8 @@ impl HostAddresses {
         if has_unroutable_peer {
             return Err(NoOwnAddress::NoRoute);
         }
-        // No route confirms a new address, so a node that knows several members on its port must not take one.
-        let has_other_members = self.member_ips_on_own_port.len() > 1;
+        // No route confirms a new address, so a node that knows other members must not take one.
+        let has_other_members = self.member_addresses.len() > 1;
         if has_other_members {
             return Err(NoOwnAddress::KnownAddressMissing);
         }
@@ -186,6 +186,16 @@ impl HostAddresses {
             Some(ip) if usable_up_ips.contains(&ip) => Ok(ip),
             Some(_) | None => Err(NoOwnAddress::SeveralInterfaces(candidates)),
         }
+    }
+
+    /// Returns the IP addresses of the members that have the port of this node, so that each could be this node's own.
+    fn member_ips_on_own_port(&self) -> BTreeSet<IpAddr> {
+        self.member_addresses
+            .iter()
+            .filter_map(|address| address.as_str().parse::<SocketAddr>().ok())
+            .filter(|address| address.port() == self.port)
+            .map(|address| address.ip())
+            .collect()
     }
 
     /// Iterates over the source addresses for each peer whose name resolves.
@@ -242,7 +252,8 @@ mod tests {
             sources_by_peer: routes,
             up_ips: set(up),
             down_ips: set(down),
-            member_ips_on_own_port: set(members),
+            port: 7000,
+            member_addresses: members.split_whitespace().map(|address| address.parse().unwrap()).collect(),
         };
         host.choose_advertised_ip().ok().map(|ip| ip.to_string())
     }
@@ -275,17 +286,24 @@ mod tests {
 
     #[test]
     fn member_keeps_its_address_unless_the_routes_agree_on_another() {
-        let members = "10.0.0.4 10.0.0.5";
+        let members = "10.0.0.4:7000 10.0.0.5:7000";
         for routes in [["?", "?"], ["10.0.0.5", "172.17.0.1"], ["?", "172.17.0.1"], ["", "172.17.0.1"]] {
             assert_eq!(choose(&routes, "10.0.0.5 172.17.0.1", members).as_deref(), Some("10.0.0.5"));
         }
         for routes in [["?", "?"], ["172.17.0.1", "172.17.0.1"]] {
             assert_eq!(choose(&routes, "172.17.0.1 / 10.0.0.5", members), None, "its link is down");
         }
-        let corrected = choose(&["10.0.0.5"], "10.0.0.5 172.17.0.1", "10.0.0.4 172.17.0.1");
+        let corrected = choose(&["10.0.0.5"], "10.0.0.5 172.17.0.1", "10.0.0.4:7000 172.17.0.1:7000");
         assert_eq!(corrected.as_deref(), Some("10.0.0.5"));
         assert_eq!(choose(&["?", "?"], "172.17.0.1", members), None);
         assert_eq!(choose(&["10.0.0.9"], "10.0.0.9", members).as_deref(), Some("10.0.0.9"));
-        assert_eq!(choose(&[], "10.0.0.9", "10.0.0.5").as_deref(), Some("10.0.0.9"));
+        assert_eq!(choose(&[], "10.0.0.9", "10.0.0.5:7000").as_deref(), Some("10.0.0.9"));
+    }
+
+    #[test]
+    fn member_without_routes_takes_no_new_address_wherever_the_others_listen() {
+        for members in ["10.0.0.4:7001 10.0.0.5:7000", "db1:7000 10.0.0.5:7000"] {
+            assert_eq!(choose(&["?"], "172.17.0.1", members), None, "{members}");
+        }
     }
 }
