@@ -109,8 +109,7 @@ struct Failover {
 async fn run(cluster: &mut Cluster, options: &Options) -> Result<(), Failure> {
     let started_at = Instant::now();
     println!("three nodes on {}; data in {}", cluster.addresses().join(", "), cluster.directory().display());
-    let initial_term = Term::new(0);
-    let first_leader = wait_for_leader_after_term(cluster, initial_term).await?;
+    let first_leader = wait_for_election(None, async || cluster.next_soft_state_change().await).await?.winner;
     println!(
         "node {} leads term {} after {}",
         first_leader.node,
@@ -192,8 +191,9 @@ async fn kill_leader(
     let killed_at = Instant::now();
     print_above_bar(progress_bar, &format!("killed node {}, the leader, with SIGKILL", leader.node));
     let probe = tokio::spawn(wait_for_first_commit(probe_client, survivors, leader.term));
-    let detected_at = wait_for_campaign(cluster).await?;
-    let new_leader = wait_for_leader_after_term(cluster, leader.term).await?;
+    let election = wait_for_election(Some(leader), async || cluster.next_soft_state_change().await).await?;
+    let detected_at = election.campaigned_at.unwrap_or(killed_at);
+    let new_leader = election.winner;
     let committed_at = with_step_timeout("a commit after the election", probe).await??;
     print_above_bar(progress_bar, &format!("node {} leads term {}", new_leader.node, new_leader.term));
     Ok(Failover {
@@ -220,28 +220,30 @@ fn latest_leader(cluster: &mut Cluster, known_leader: ElectedLeader) -> ElectedL
     leader
 }
 
-async fn wait_for_leader_after_term(
-    cluster: &mut Cluster,
-    previous_term: Term,
-) -> Result<ElectedLeader, Failure> {
-    with_step_timeout("a leader", async {
-        loop {
-            let SoftStateChange { node, soft_state, observed_at } = cluster.next_soft_state_change().await?;
-            if soft_state.role == Role::Leader && soft_state.term > previous_term {
-                return Ok(ElectedLeader { node, term: soft_state.term, observed_at });
-            }
-        }
-    })
-    .await?
+struct Election {
+    /// When the first campaign was observed, or `None` if it had begun before the wait.
+    campaigned_at: Option<Instant>,
+    winner: ElectedLeader,
 }
 
-/// Waits until a node starts an election. Returns when that was observed.
-async fn wait_for_campaign(cluster: &mut Cluster) -> Result<Instant, Failure> {
-    with_step_timeout("a survivor to detect the failure", async {
+/// Reads changes until a node is elected: the successor of `killed_leader`, or else the first leader.
+async fn wait_for_election(
+    killed_leader: Option<&ElectedLeader>,
+    mut next_change: impl AsyncFnMut() -> Result<SoftStateChange, Failure>,
+) -> Result<Election, Failure> {
+    with_step_timeout("a leader", async {
+        let mut campaigned_at = None;
         loop {
-            let SoftStateChange { soft_state, observed_at, .. } = cluster.next_soft_state_change().await?;
+            let SoftStateChange { node, soft_state, observed_at } = next_change().await?;
             if matches!(soft_state.role, Role::PreCandidate | Role::Candidate) {
-                return Ok(observed_at);
+                campaigned_at.get_or_insert(observed_at);
+            }
+            // The killed node may have been elected again just before it died.
+            let is_successor =
+                killed_leader.is_none_or(|killed| node != killed.node && soft_state.term > killed.term);
+            if soft_state.role == Role::Leader && is_successor {
+                let winner = ElectedLeader { node, term: soft_state.term, observed_at };
+                return Ok(Election { campaigned_at, winner });
             }
         }
     })
@@ -301,4 +303,26 @@ fn print_record_report(summary: &records::AuditSummary) {
     println!("    of these found                   {:>8}", summary.unknown_written_count);
     println!("  the slowest record took            {:>8}", format_millis(summary.max_latency));
     println!();
+}
+
+#[cfg(test)]
+mod tests {
+    use rivven_cluster::raft::SoftState;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn election_that_began_before_the_kill_yields_the_successor() {
+        let observed_at = Instant::now();
+        let elected = |node, term| {
+            let soft_state = SoftState { role: Role::Leader, term: Term::new(term), leader: None };
+            SoftStateChange { node, soft_state, observed_at }
+        };
+        let killed_leader = ElectedLeader { node: 1, term: Term::new(1), observed_at };
+        let mut changes = [elected(1, 2), elected(3, 3)].into_iter();
+        let election =
+            wait_for_election(Some(&killed_leader), async || Ok(changes.next().unwrap())).await.unwrap();
+        assert_eq!(election.winner.node, 3);
+        assert_eq!(election.campaigned_at, None);
+    }
 }
