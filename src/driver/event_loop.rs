@@ -244,8 +244,13 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
     ) -> Result<(), DriverError> {
         let now = self.clock.now();
         self.cached_now = now;
-        let first_id = self.callers.register_batch(now, from, &requests, replier);
-        catch_panic(|| self.node.handle_requests(now, first_id, from, requests, &mut self.idle_detector))
+        let mut id = self.callers.register_batch(now, from, &requests, replier);
+        catch_panic(|| {
+            for request in requests {
+                self.node.handle(now, Input::Request { id, from, request }.into(), &mut self.idle_detector);
+                id = id.next();
+            }
+        })
     }
 
     /// Passes the result of a worker to the node.

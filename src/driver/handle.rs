@@ -10,29 +10,9 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::audit::{AuditLog, AuditedRequest, RequestSource};
 use super::batch::RequestBatch;
-use super::queue::{QUEUE_CAPACITY, QueueSender};
+use super::queue::{Inbound, QUEUE_CAPACITY, QueueSender, ReplyTo};
 use crate::application::access::Sender;
 use crate::node::{Caller, Input, Reply, Request};
-
-/// A callback that receives the reply to one request. It runs on the node's task, so it must not block.
-pub type ReplyTo = Box<dyn FnOnce(Reply) + Send>;
-
-/// A message to a node's task. A [`Handle`] sends these, and the [`Driver`](super::Driver) receives them.
-pub enum Inbound {
-    /// An input from the transport.
-    Input(Input),
-    /// A request from a caller, in this process or another one.
-    Request {
-        /// The authenticated caller.
-        from: Caller,
-        /// Content of the request.
-        request: Request,
-        /// Callback that receives the reply.
-        reply_to: ReplyTo,
-    },
-    /// A request to shut down gracefully.
-    Shutdown,
-}
 
 /// A cloneable handle that sends inputs and requests to a node's task. [`inbox`] creates it.
 #[derive(Clone)]
@@ -136,7 +116,7 @@ impl Handle {
         let source = self.audit_source(sender, address);
         let batch = self.audited_batch_of_one(&source, request, reply_to).await;
         // If the node has stopped, this drops `reply_to` without calling it.
-        drop(self.inbox.send(batch).await);
+        drop(self.inbox.send(1, || batch).await);
     }
 
     /// Returns the origin under which the audit log records the requests of this sender.
@@ -153,7 +133,7 @@ impl Handle {
         reply_to: impl FnOnce(Reply) + Send + 'static,
     ) {
         let batch = self.audited_batch_of_one(source, request, reply_to).await;
-        self.submit_batch(batch).await;
+        self.submit_batch(1, || batch).await;
     }
 
     /// Returns the maximum number of requests in a batch.
@@ -163,9 +143,11 @@ impl Handle {
     }
 
     /// Like [`submit_or_reject`](Handle::submit_or_reject), for requests whose replier writes the audit log itself.
+    ///
+    /// The batch of `length` requests is made once it has room. So if this is cancelled, no replier reports their outcomes as unknown.
     #[cfg(feature = "quic-base")]
-    pub(crate) async fn submit_batch(&self, batch: RequestBatch) {
-        if let Some(unsent_batch) = self.inbox.send(batch).await {
+    pub(crate) async fn submit_batch(&self, length: usize, make_batch: impl FnOnce() -> RequestBatch) {
+        if let Some(unsent_batch) = self.inbox.send(length, make_batch).await {
             unsent_batch.reject_unhandled();
         }
     }
@@ -178,23 +160,25 @@ impl Handle {
         reply_to: impl FnOnce(Reply) + Send + 'static,
     ) -> RequestBatch {
         let mut audited_request = source.begin_audit(&request);
-        if audited_request.is_privileged() {
-            self.look_up_topics(&mut audited_request, &request).await;
-        }
+        self.look_up_topics(&mut audited_request, &request).await;
         RequestBatch::of_one(source.sender, request, move |reply| {
             audited_request.log_reply(&reply);
             reply_to(reply);
         })
     }
 
-    /// Asks the node for the names of the topics in a privileged request, which has only their IDs. Call it before submitting that.
+    /// Asks the node for the names of the topics in a privileged request, which has only their IDs.
+    ///
+    /// Call this before the request is submitted, because the request may delete its topic.
     pub(crate) async fn look_up_topics(&self, audited_request: &mut AuditedRequest, request: &Request) {
         let Some((lookup_request, topic_names)) = audited_request.prepare_topic_lookup(request) else {
             return;
         };
         // The lookup is the driver's own request, so it is neither audited nor sent under the caller's name.
         let store_names = move |reply| topic_names.on_reply(&reply);
-        self.inbox.send(RequestBatch::of_one(Caller::Operator.into(), lookup_request, store_names)).await;
+        self.inbox
+            .send(1, || RequestBatch::of_one(Caller::Operator.into(), lookup_request, store_names))
+            .await;
     }
 
     /// Sends a request and waits for the reply. Returns `None` if the node has stopped.

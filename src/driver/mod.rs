@@ -71,9 +71,10 @@ pub use self::audit::AUDIT_TARGET;
 pub use self::clock::{Clock, TokioClock};
 pub use self::disk::{Completion, Disk, PendingInput, PendingUpkeep, ThreadDisk};
 pub use self::error::DriverError;
-pub use self::handle::{Handle, Inbound, ReplyTo, inbox};
+pub use self::handle::{Handle, inbox};
 pub use self::meter::Meter;
 pub use self::observer::Observer;
+pub use self::queue::{Inbound, ReplyTo};
 pub use self::runtime::run_dedicated;
 pub use self::transport::{Dropped, Transport};
 #[cfg(feature = "quic-base")]

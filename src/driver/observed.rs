@@ -5,13 +5,9 @@ use super::idle_detector::IdleDetector;
 use super::{Observer, log};
 use crate::application::access::Policy;
 use crate::application::state_machine::StateMachine;
-use crate::base::id::RequestId;
 use crate::base::machine::Machine;
 use crate::base::time::Instant;
-use crate::node::{
-    Caller, Config, Event, Input, NodeInput, NodeJob, NodeMachine, NodeOutput, Request, RequestTiming,
-    StoreTask,
-};
+use crate::node::{Config, Event, NodeInput, NodeJob, NodeMachine, NodeOutput, RequestTiming, StoreTask};
 
 /// The methods of [`NodeMachine`] and [`Observer`] that the event loop calls.
 pub(crate) trait ObservedNode {
@@ -25,15 +21,6 @@ pub(crate) trait ObservedNode {
     fn drain_timings(&mut self, report: &mut dyn FnMut(RequestTiming));
     /// Shows an input to the observer and the idle detector, and passes it to the node.
     fn handle(&mut self, now: Instant, input: NodeInput, idle_detector: &mut IdleDetector);
-    /// Like `handle`, for the requests of a batch. They get consecutive IDs from `first_id` on.
-    fn handle_requests(
-        &mut self,
-        now: Instant,
-        first_id: RequestId,
-        from: Caller,
-        requests: Vec<Request>,
-        idle_detector: &mut IdleDetector,
-    );
     fn handle_timeout(&mut self, now: Instant);
     /// Returns the node's next output, after showing it to the observer and the idle detector.
     fn poll(&mut self, now: Instant, idle_detector: &mut IdleDetector) -> Option<NodeOutput>;
@@ -115,27 +102,6 @@ impl<S: StateMachine, O: Observer<S>> ObservedNode for Observed<S, O> {
             idle_detector.on_input(observable_input, || node.indexes());
         }
         node.handle(now, input);
-    }
-
-    fn handle_requests(
-        &mut self,
-        now: Instant,
-        first_id: RequestId,
-        from: Caller,
-        requests: Vec<Request>,
-        idle_detector: &mut IdleDetector,
-    ) {
-        let (node, observer) = self.node_and_observer();
-        let mut id = first_id;
-        for request in requests {
-            let input = Input::Request { id, from, request };
-            observer.input(now, &input);
-            idle_detector.on_input(&input, || node.indexes());
-            if let Input::Request { request, .. } = input {
-                node.handle_request(now, id, from, request);
-            }
-            id = id.next();
-        }
     }
 
     fn handle_timeout(&mut self, now: Instant) {

@@ -9,17 +9,36 @@ use std::sync::{Arc, Mutex};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-use super::Inbound;
 use super::batch::RequestBatch;
 use crate::application::access::Sender;
 use crate::base::primitives::{lock, saturating_u32};
-use crate::node::Input;
+use crate::node::{Caller, Input, Reply, Request};
 
 /// Capacity of a queue to the node's task, in requests or inputs. Sending waits while it is full.
 pub(super) const QUEUE_CAPACITY: usize = 1024;
 /// Maximum number of callers that wait for a slot in a queue of single requests. The rest wait for a permit first. This bounds the
 /// number of requests that a peer's message has to wait behind, if such messages have no separate queue.
 const WAITING_CALLERS_MAX: usize = 256;
+
+/// A callback that receives the reply to one request. It runs on the node's task, so it must not block.
+pub type ReplyTo = Box<dyn FnOnce(Reply) + Send>;
+
+/// A message to a node's task. A [`Handle`](super::Handle) sends these, and the [`Driver`](super::Driver) receives them.
+pub enum Inbound {
+    /// An input from the transport.
+    Input(Input),
+    /// A request from a caller, in this process or another one.
+    Request {
+        /// The authenticated caller.
+        from: Caller,
+        /// Content of the request.
+        request: Request,
+        /// Callback that receives the reply.
+        reply_to: ReplyTo,
+    },
+    /// A request to shut down gracefully.
+    Shutdown,
+}
 
 /// What the node's task takes from a queue.
 pub(super) enum Item {
@@ -85,20 +104,25 @@ impl QueueSender {
         }
     }
 
-    /// Queues a batch, and waits while the queue is full. Returns the batch if the node has stopped.
-    pub(super) async fn send(&self, batch: RequestBatch) -> Option<RequestBatch> {
-        assert!(batch.requests.len() <= self.batch_length_max(), "the batch does not fit into the queue");
+    /// Waits for room for `length` requests, and queues the batch of `make_batch`. Returns that batch if the node has stopped.
+    pub(super) async fn send(
+        &self,
+        length: usize,
+        make_batch: impl FnOnce() -> RequestBatch,
+    ) -> Option<RequestBatch> {
+        assert!(length <= self.batch_length_max(), "the batch does not fit into the queue");
         match self {
             QueueSender::Batches { items, room } => {
-                let request_count = saturating_u32(batch.requests.len());
-                let permit =
-                    Arc::clone(room).acquire_many_owned(request_count).await.expect("it is never closed");
-                match items.send(Item::Batch(batch, permit)) {
+                let permit = Arc::clone(room)
+                    .acquire_many_owned(saturating_u32(length))
+                    .await
+                    .expect("it is never closed");
+                match items.send(Item::Batch(make_batch(), permit)) {
                     Err(mpsc::error::SendError(Item::Batch(batch, _permit))) => Some(batch),
                     Ok(()) | Err(_) => None,
                 }
             }
-            QueueSender::Singles(singles) => singles.send(batch).await,
+            QueueSender::Singles(singles) => singles.send(make_batch()).await,
         }
     }
 

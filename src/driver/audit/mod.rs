@@ -258,7 +258,7 @@ enum LoggedResults {
 
 impl AuditedRequest {
     /// Returns whether the request is logged even if it is allowed.
-    pub(crate) fn is_privileged(&self) -> bool {
+    fn is_privileged(&self) -> bool {
         self.logged_results != LoggedResults::RefusalsOnly
     }
 
@@ -266,6 +266,9 @@ impl AuditedRequest {
     ///
     /// The caller sends the returned request first, and passes its reply to the returned [`TopicNames`].
     pub(super) fn prepare_topic_lookup(&mut self, request: &Request) -> Option<(Request, TopicNames)> {
+        if !self.is_privileged() {
+            return None;
+        }
         let lookup_request = TopicNames::lookup_request(&RemoteRequest::from(request.clone()))?;
         let topic_names = TopicNames::default();
         self.topic_names = Some(topic_names.clone());

@@ -34,7 +34,7 @@ use crate::node::compat::lineage::MessageWithLineage;
 use crate::node::context::work::Work;
 use crate::node::parts::node_core::Core;
 use crate::node::protocol::{Incoming, LocalInput, Requester};
-use crate::node::{BackgroundJob, Output, compat};
+use crate::node::{BackgroundJob, Input, Output, compat};
 
 /// Interval at which the node asks for the wall-clock time.
 const WALL_CLOCK_INTERVAL: Duration = Duration::from_secs(10);
@@ -105,11 +105,18 @@ impl DriverAdapter {
         }
         let incoming = match input.content {
             InputContent::Authenticated(incoming) => incoming,
+            // A caller's request is the most frequent input, and needs no decoding. A reserved ID can stand for a job's result.
+            InputContent::Observable(Input::Request { id, from, request })
+                if !compat::ids::is_reserved(id) =>
+            {
+                self.phase = Phase::Preamble;
+                return node.step_request(now, id, Requester::Role(from), request.into());
+            }
             // This is the form that observers and flight recordings use.
             InputContent::Observable(observable) => compat::input::decode(observable, node.cx.config.id),
             InputContent::ReceiptOnly => return,
         };
-        self.begin_drain();
+        self.phase = Phase::Preamble;
         // The watchdog checks only the requests from `NodeInput::request`, which name their callers.
         if let Incoming::Request { id, from: Requester::Named(_), .. } = &incoming {
             self.watchdog.record_request(*id);
@@ -117,10 +124,6 @@ impl DriverAdapter {
             self.on_local_input(now, local_input);
         }
         node.step(now, incoming);
-    }
-
-    pub(super) fn begin_drain(&mut self) {
-        self.phase = Phase::Preamble;
     }
 
     /// Lets the driver schedule the store's maintenance itself.
@@ -155,7 +158,7 @@ impl DriverAdapter {
     }
 
     pub(super) fn fire_timers(&mut self, node: &mut Core<'_>, now: Instant) {
-        self.begin_drain();
+        self.phase = Phase::Preamble;
         node.fire_timers(now);
     }
 

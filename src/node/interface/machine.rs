@@ -221,24 +221,6 @@ impl<S: StateMachine> NodeMachine<S> {
         self.node.core.cx.config.id
     }
 
-    /// Like `handle` with an [`Input::Request`](crate::node::Input::Request), whose ID must not be a reserved one.
-    #[cfg(feature = "driver-core")]
-    pub(crate) fn handle_request(
-        &mut self,
-        now: Instant,
-        id: crate::base::id::RequestId,
-        from: crate::node::Caller,
-        request: crate::node::Request,
-    ) {
-        self.adapter.begin_drain();
-        self.node.core_mut().step_request(
-            now,
-            id,
-            crate::node::protocol::Requester::Role(from),
-            request.into(),
-        );
-    }
-
     /// Like `poll`, but first calls `observe` with the [`Output`] from which the result is translated, if there is one.
     ///
     /// Observers and flight recordings use this.

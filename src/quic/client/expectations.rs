@@ -5,7 +5,7 @@ use core::time::Duration;
 use quinn::Connection;
 use tokio::time::{Instant, sleep};
 
-use super::request_stream::{RequestStream, TIMEOUT_REASON};
+use super::request_stream::RequestStream;
 use crate::base::id::{ClusterName, NodeId, PeerName};
 use crate::client::Failure;
 use crate::node::protocol::request::NodeRequest;
@@ -76,10 +76,11 @@ impl Expectations {
     ///
     /// A node that reports no lineage passes.
     pub(super) async fn check_lineage(&self, stream: &RequestStream) -> Result<(), DialError> {
-        let reply = match stream.request(&NodeRequest::Lineage.into(), Instant::now() + DIAL_TIMEOUT).await {
+        let deadline = Instant::now() + DIAL_TIMEOUT;
+        let reply = match stream.request(&NodeRequest::Lineage.into(), deadline).await {
             Ok(reply) => reply,
             Err(Failure::Refused(reason)) => return Err(DialError { reason, is_rejected: true }),
-            Err(Failure::NotSent(reason) | Failure::Lost(reason)) if reason != TIMEOUT_REASON => {
+            Err(Failure::NotSent(reason) | Failure::Lost(reason)) if Instant::now() < deadline => {
                 return Err(DialError::from(reason));
             }
             Err(_) => return Err(DialError::from("it does not answer".to_owned())),

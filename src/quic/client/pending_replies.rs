@@ -4,11 +4,16 @@
 //! the whole stream. It is set for the earliest deadline, and is not moved when that request is answered, so it rarely changes.
 
 use core::task::{Poll, Waker};
+use core::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::base::primitives::saturating_u32;
 use crate::base::sorted_map::SortedMap;
 use crate::node::Reply;
+
+/// Minimum time between two scans for expired requests, for each request in the table. It bounds their share of the CPU time.
+const SCAN_PAUSE_PER_REQUEST: Duration = Duration::from_micros(1);
 
 /// Why a request has ended without a reply.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -18,7 +23,7 @@ pub(super) enum NoReply {
 }
 
 enum Slot {
-    Waiting { deadline: Instant, waker: Waker },
+    Waiting { deadline: Option<Instant>, waker: Waker },
     Ended(Result<Reply, NoReply>),
 }
 
@@ -28,7 +33,7 @@ enum Slot {
 pub(super) struct PendingReplies {
     /// By request ID.
     slots: SortedMap<u64, Slot>,
-    /// When to call [`expire`](Self::expire). No deadline is earlier.
+    /// When to call [`expire`](Self::expire).
     timer_at: Option<Instant>,
 }
 
@@ -42,8 +47,9 @@ impl PendingReplies {
     }
 
     /// Adds a request. Returns whether [`timer_at`](Self::timer_at) has changed.
-    pub(super) fn insert(&mut self, id: u64, deadline: Instant, waker: Waker) -> bool {
+    pub(super) fn insert(&mut self, id: u64, deadline: Option<Instant>, waker: Waker) -> bool {
         self.slots.insert(id, Slot::Waiting { deadline, waker });
+        let Some(deadline) = deadline else { return false };
         let is_earliest = self.timer_at.is_none_or(|timer_at| deadline < timer_at);
         if is_earliest {
             self.timer_at = Some(deadline);
@@ -79,13 +85,15 @@ impl PendingReplies {
     pub(super) fn expire(&mut self, now: Instant, wakers: &mut Vec<Waker>) {
         self.timer_at = None;
         for (_id, slot) in &mut self.slots {
-            let Slot::Waiting { deadline, .. } = *slot else { continue };
+            let Slot::Waiting { deadline: Some(deadline), .. } = *slot else { continue };
             if deadline <= now {
                 slot.end(Err(NoReply::TimedOut), wakers);
             } else if self.timer_at.is_none_or(|timer_at| deadline < timer_at) {
                 self.timer_at = Some(deadline);
             }
         }
+        let next_scan_at = now + SCAN_PAUSE_PER_REQUEST * saturating_u32(self.slots.len());
+        self.timer_at = self.timer_at.map(|timer_at| timer_at.max(next_scan_at));
     }
 
     /// Ends all requests, because no more replies can arrive.
@@ -109,8 +117,6 @@ impl Slot {
 
 #[cfg(test)]
 mod tests {
-    use core::time::Duration;
-
     use super::*;
 
     #[test]
@@ -119,7 +125,7 @@ mod tests {
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut pending = PendingReplies::default();
         let moves_timer = [(1, 5), (2, 9), (3, 2), (4, 7)]
-            .map(|(id, seconds)| pending.insert(id, at(seconds), Waker::noop().clone()));
+            .map(|(id, seconds)| pending.insert(id, Some(at(seconds)), Waker::noop().clone()));
         assert_eq!((moves_timer, pending.timer_at()), ([true, false, true, false], Some(at(2))));
 
         let mut wakers = Vec::new();

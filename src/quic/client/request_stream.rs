@@ -9,6 +9,7 @@ use core::time::Duration;
 use std::sync::{Arc, Mutex};
 
 use quinn::{Connection, ConnectionError};
+use tokio::runtime::{self, Handle};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -46,6 +47,8 @@ pub(in crate::quic) struct RequestStream {
 struct Inner {
     connection_state: Arc<ConnectionState>,
     stream_state: Arc<StreamState>,
+    /// The runtime on which the tasks of the stream run.
+    runtime_id: runtime::Id,
 }
 
 /// What the streams of one connection share.
@@ -170,7 +173,13 @@ impl RequestStream {
         let frame_reader = FrameReader::new(receive_stream, CHUNK_TIMEOUT, FRAME_BYTES_MAX)
             .with_progress_tracking(Arc::clone(&state.last_progress_at));
         spawn(ReplyReader { state: Arc::clone(&state) }.run(frame_reader));
-        Ok(RequestStream { inner: Arc::new(Inner { connection_state, stream_state: state }) })
+        Ok(RequestStream {
+            inner: Arc::new(Inner {
+                connection_state,
+                stream_state: state,
+                runtime_id: Handle::current().id(),
+            }),
+        })
     }
 
     /// Opens another stream on the same connection.
@@ -178,7 +187,7 @@ impl RequestStream {
         RequestStream::open_on(Arc::clone(&self.inner.connection_state), priority).await
     }
 
-    /// Returns the number of requests that wait for a reply.
+    /// Returns the number of requests whose callers have yet to take their outcomes.
     pub(in crate::quic) fn pending_request_count(&self) -> usize {
         lock(&self.inner.stream_state.pending).replies.len()
     }
@@ -199,11 +208,25 @@ impl RequestStream {
         deadline: Instant,
     ) -> Result<Reply, Failure> {
         let state = &*self.inner.stream_state;
-        let timed_out = || Failure::Lost(TIMEOUT_REASON.to_owned());
         if lock(&state.pending).must_wait_for_space() {
             // Boxing the rare wait keeps the future of each request small.
-            Box::pin(timeout_at(deadline, state.wait_for_space())).await.map_err(|_elapsed| timed_out())?;
+            Box::pin(timeout_at(deadline, state.wait_for_space()))
+                .await
+                .map_err(|_elapsed| timeout_failure())?;
         }
+        if Handle::current().id() == self.inner.runtime_id {
+            return self.send_and_wait(request, Some(deadline)).await;
+        }
+        // The runtime of the stream may be blocked, or have another clock. So a caller on another one needs its own timer.
+        let no_deadline = None;
+        Box::pin(timeout_at(deadline, self.send_and_wait(request, no_deadline)))
+            .await
+            .map_err(|_elapsed| timeout_failure())?
+    }
+
+    /// Sends a request, and waits for its reply. The timer of the stream ends the wait at `deadline`.
+    async fn send_and_wait(&self, request: &Request, deadline: Option<Instant>) -> Result<Reply, Failure> {
+        let state = &*self.inner.stream_state;
         let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
         let id = self.enqueue(request, deadline, waker)?;
         let guard = PendingRequestGuard { state, id };
@@ -220,7 +243,7 @@ impl RequestStream {
         // The last poll has removed the request, so the guard has nothing to do.
         core::mem::forget(guard);
         outcome.map_err(|no_reply| match no_reply {
-            NoReply::TimedOut => timed_out(),
+            NoReply::TimedOut => timeout_failure(),
             NoReply::StreamEnded => self.unanswered_failure(),
         })
     }
@@ -236,7 +259,7 @@ impl RequestStream {
     }
 
     /// Passes a request to the writer, and returns its ID.
-    fn enqueue(&self, request: &Request, deadline: Instant, waker: Waker) -> Result<u64, Failure> {
+    fn enqueue(&self, request: &Request, deadline: Option<Instant>, waker: Waker) -> Result<u64, Failure> {
         let state = &self.inner.stream_state;
         let mut pending = lock(&state.pending);
         if pending.is_closed {
@@ -281,6 +304,10 @@ impl RequestStream {
             None => "the connection was lost".to_owned(),
         }
     }
+}
+
+fn timeout_failure() -> Failure {
+    Failure::Lost(TIMEOUT_REASON.to_owned())
 }
 
 fn dial_error(error: &ConnectionError) -> DialError {

@@ -23,7 +23,7 @@ use crate::quic::connection::{CloseReason, FrameReader, FrameWriter, GOODBYE_ID,
 use crate::quic::task::spawn;
 use crate::wire::{Frame, REQUEST_BYTES_MAX};
 
-/// Maximum number of requests in a batch. One long poll keeps the bookkeeping of its whole batch in memory.
+/// Maximum number of requests in a batch. It is low, because one long poll keeps the bookkeeping of its whole batch in memory.
 const BATCH_LENGTH_MAX: usize = 64;
 
 /// Serves the requests that arrive over one connection.
@@ -220,22 +220,20 @@ impl RequestServer {
         let mut audits = Vec::with_capacity(requests.len());
         for request in &requests {
             let mut audit = self.audit_source.begin_audit(request);
-            if audit.is_privileged() {
-                self.node.look_up_topics(&mut audit, request).await;
-            }
+            self.node.look_up_topics(&mut audit, request).await;
             audits.push(Some(audit));
         }
-        let replier = Box::new(StreamReplier::new(headers, audits, permits, reply_sender.clone()));
-        match &self.recorder {
-            Some(recorder) if class == Class::Recording => {
-                _ = spawn(write_recording(recorder.clone(), replier))
-            }
-            Some(_) | None => {
-                self.node
-                    .submit_batch(RequestBatch { sender: self.audit_source.sender, requests, replier })
-                    .await;
-            }
+        let make_replier = || Box::new(StreamReplier::new(headers, audits, permits, reply_sender.clone()));
+        if class == Class::Recording
+            && let Some(recorder) = &self.recorder
+        {
+            spawn(write_recording(recorder.clone(), make_replier()));
+            return;
         }
+        let sender = self.audit_source.sender;
+        self.node
+            .submit_batch(requests.len(), || RequestBatch { sender, requests, replier: make_replier() })
+            .await;
     }
 }
 

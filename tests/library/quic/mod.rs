@@ -2,6 +2,7 @@
 
 mod admission;
 mod backlogs;
+mod batches;
 mod broker;
 mod coordination;
 mod deletion;
