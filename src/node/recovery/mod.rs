@@ -37,10 +37,8 @@ mod load;
 pub(super) mod marks;
 mod replay;
 
-use bytes::Bytes;
-
 pub use self::durable::Durable;
-use self::replay::{adopt_restored_copies, commands, replay_cluster_state};
+use self::replay::{adopt_restored_copies, replay_cluster_state};
 use super::context::Context;
 use super::executor::calls::{self, RestoreFailure};
 use super::snapshots::read_back::verified_snapshot_job;
@@ -175,7 +173,7 @@ impl Durable {
         // If a later generation has stopped this node, the last entry is the mark that says so. It is dropped.
         let kept_count = if superseded.is_some() { self.entries.len() - 1 } else { self.entries.len() };
         let mut entries = self.entries[..kept_count].to_vec();
-        let old_membership = remove_other_members(&mut snapshot, &mut entries, node);
+        let old_membership = remove_other_members(&mut snapshot, &entries, node);
         let last_position = entries.last().map_or(snapshot.at, |entry| entry.at);
         // The default is the earliest generation, which constrains nothing.
         let superseding_generation =
@@ -364,10 +362,11 @@ pub(super) fn complete_if_planned(
     Ok(new_log)
 }
 
-/// Makes `survivor` the only member in `snapshot`, and blanks the membership changes in `entries`.
+/// Makes `survivor` the only member in `snapshot`. Returns the membership that the log had at its end.
 ///
-/// Returns the membership that the log had at its end.
-fn remove_other_members(snapshot: &mut Snapshot, entries: &mut [Entry], survivor: NodeId) -> Membership {
+/// The membership changes stay in `entries`, because the replay must apply them to the directory. They cannot affect the new
+/// membership: every other node that they name counts as removed, and the last voter cannot leave.
+fn remove_other_members(snapshot: &mut Snapshot, entries: &[Entry], survivor: NodeId) -> Membership {
     let mut old_membership = snapshot.membership.clone();
     let mut new_membership = old_membership.of_survivor(survivor);
     for entry in entries {
@@ -375,8 +374,6 @@ fn remove_other_members(snapshot: &mut Snapshot, entries: &mut [Entry], survivor
         // An invalid change has no effect.
         old_membership = old_membership.after(change, entry.at.term).unwrap_or(old_membership);
         new_membership = new_membership.with_removed(&old_membership.of_survivor(survivor));
-        // The change concerns only members that are gone, so an empty entry takes its place.
-        entry.content = Content::Command(Bytes::new());
     }
     snapshot.membership = new_membership;
     old_membership
@@ -426,14 +423,21 @@ fn restore_machine(snapshot: &Snapshot, machine: &mut dyn StateMachine) -> Resul
     }
 }
 
+/// Applies the entries as a running node does. That includes the membership changes: a removed node that stayed in the
+/// directory would block a later raise of the feature level, and change the results of all entries after it.
 fn apply_all(
     cluster_state: &mut ClusterState,
     entries: &[Entry],
     machine: &mut dyn StateMachine,
 ) -> Result<(), StateMachineFailure> {
-    for (at, command) in commands(entries) {
-        let apply_result = catch_panic(|| cluster_state.apply_to_dyn(at, command, machine));
-        apply_result.map_err(|panic| apply_failure(at.index, cluster_state.active_version(), panic))?;
+    for entry in entries {
+        if let Content::Change(change) = &entry.content {
+            cluster_state.apply_change(change);
+        } else if let Some(command) = entry.command() {
+            let at = entry.at;
+            let apply_result = catch_panic(|| cluster_state.apply_to_dyn(at, command, machine));
+            apply_result.map_err(|panic| apply_failure(at.index, cluster_state.active_version(), panic))?;
+        }
     }
     Ok(())
 }

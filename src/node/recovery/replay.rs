@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::marks;
 use crate::application::state_machine::RestoreError;
 use crate::cluster_state::ledger::ClusterState;
-use crate::raft::{Entry, Position, Snapshot};
+use crate::raft::{Content, Entry, Snapshot};
 
 /// Returns the replicated cluster state after these entries. It does not depend on the answers of the state machine.
 pub(super) fn replay_cluster_state(
@@ -13,8 +13,12 @@ pub(super) fn replay_cluster_state(
     entries: &[Entry],
 ) -> Result<ClusterState, RestoreError> {
     let (mut cluster_state, _) = ClusterState::restore(&snapshot.state)?;
-    for (at, command) in commands(entries) {
-        cluster_state.apply(at, command, |_| Bytes::new());
+    for entry in entries {
+        if let Content::Change(change) = &entry.content {
+            cluster_state.apply_change(change);
+        } else if let Some(command) = entry.command() {
+            cluster_state.apply(entry.at, command, |_| Bytes::new());
+        }
     }
     adopt_restored_copies(&mut cluster_state, entries);
     Ok(cluster_state)
@@ -25,9 +29,4 @@ pub(super) fn adopt_restored_copies(cluster_state: &mut ClusterState, entries: &
     if let Some(copies) = marks::decode_all(entries, marks::COPIES_PREFIX).next() {
         cluster_state.adopt_copies(&copies);
     }
-}
-
-/// Returns the entries that hold a command. A new leader appends an empty one (Raft §8).
-pub(super) fn commands(entries: &[Entry]) -> impl Iterator<Item = (Position, &Bytes)> {
-    entries.iter().filter_map(|entry| entry.command().map(|command| (entry.at, command)))
 }

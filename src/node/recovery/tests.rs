@@ -4,8 +4,11 @@ use core::assert_matches;
 use core::iter;
 use core::time::Duration;
 
+use bytes::Bytes;
+
 use super::*;
 use crate::application::kv::{self, KeyValue};
+use crate::base::features::LEASES;
 use crate::base::id::{LeaderEpoch, NodeEpoch, RequestId, Token};
 use crate::base::machine::Machine as _;
 use crate::base::rng::Seed;
@@ -139,6 +142,27 @@ fn forced_recovery_cancels_pending_removal_of_survivor() {
     let durable = Durable { entries: vec![Entry { at: at(2), content: remove }], hard_state, ..formed() };
     let membership = durable.survive(id(1)).unwrap().batch.snapshot.unwrap().membership;
     assert!(membership.is_sound() && membership.voters().contains(&id(1)), "{membership:?}");
+}
+
+/// Node 2 is listed but not registered, so it blocks a raise of the feature level until it is removed.
+#[test]
+fn forced_recovery_keeps_a_feature_level_that_was_raised_after_a_removal() {
+    let time = ClusterTime::default();
+    let listing = Listing { address: "node2:9093".parse().unwrap(), token: Token::new(7), votes: true };
+    let raise = Proposal::Metadata(Box::new(Command::SetFeatureLevel { from: 1, to: LEASES }));
+    let entries = vec![
+        Entry::of_command(at(2), registration(1, FEATURE_LEVEL).seal(time)),
+        Entry::of_command(at(3), seal_listing(time, id(2), listing)),
+        Entry { at: at(4), content: Content::Change(Change::one(Step::Remove(id(2)))) },
+        Entry::of_command(at(5), raise.seal(time)),
+    ];
+    let hard_state = HardState { term: Term::new(2), vote: None, commit: LogIndex::new(5) };
+    let durable = Durable { entries, hard_state, ..formed() };
+    assert_eq!(durable.metadata().unwrap().feature_level(), LEASES);
+
+    let batch = durable.survive_at(id(1), WALL).unwrap().batch;
+    let node = start(after(durable, batch));
+    assert_eq!(node.metadata().feature_level(), LEASES);
 }
 
 #[test]

@@ -167,9 +167,9 @@ impl Coordination {
         // The cluster state is replayed only to learn the feature level before each entry, so it needs no state machine.
         let (mut cluster_state, _machine_snapshot) = restored.unwrap_or_default();
         for entry in &survivor_state.entries {
-            if let Some(payload) = entry.command()
-                && !payload.is_empty()
-            {
+            if let Content::Change(change) = &entry.content {
+                cluster_state.apply_change(change);
+            } else if let Some(payload) = entry.command() {
                 self.feature_level = cluster_state.metadata().feature_level();
                 self.apply_entry(entry.at.index, payload);
                 cluster_state.apply(entry.at, payload, |_command| Bytes::new());

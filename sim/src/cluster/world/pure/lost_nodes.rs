@@ -8,6 +8,7 @@ use bytes::Bytes;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::ledger::ClusterState;
 use rivven_cluster::node::Durable;
+use rivven_cluster::raft::Content;
 
 use super::World;
 use super::process::Process;
@@ -82,9 +83,9 @@ fn has_lineage(durable: &Durable, last_index: LogIndex) -> bool {
     let Some(snapshot) = &durable.snapshot else { return false };
     let Ok((mut state, _)) = ClusterState::restore(&snapshot.state) else { return false };
     for entry in durable.entries.iter().filter(|entry| entry.at.index <= last_index) {
-        if let Some(command) = entry.command()
-            && !command.is_empty()
-        {
+        if let Content::Change(change) = &entry.content {
+            state.apply_change(change);
+        } else if let Some(command) = entry.command() {
             // The closure stands in for the application's state machine, whose results do not matter here.
             state.apply(entry.at, command, |_| Bytes::new());
         }
