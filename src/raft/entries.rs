@@ -45,6 +45,8 @@ pub(super) struct Entries {
     removed_prefix_len: usize,
     /// Memory that the entries take, in bytes.
     bytes: u64,
+    /// Offsets of the membership changes, in ascending order. They are rare, and a search for them would read every entry.
+    change_offsets: Vec<usize>,
     /// Chunks of removed entries that are still to be freed.
     garbage: Vec<Arc<Chunk>>,
     /// Number of further steps for which the chunks in `garbage` are kept for reuse.
@@ -72,11 +74,13 @@ fn entry_memory_bytes(entry: &eraftpb::Entry) -> u64 {
 /// A clone shares the chunks, and has no garbage.
 impl Clone for Entries {
     fn clone(&self) -> Entries {
-        let Entries { chunks, removed_prefix_len, bytes, garbage: _, reuse_steps_left: _ } = self;
+        let Entries { chunks, removed_prefix_len, bytes, change_offsets, garbage: _, reuse_steps_left: _ } =
+            self;
         Entries {
             chunks: chunks.clone(),
             removed_prefix_len: *removed_prefix_len,
             bytes: *bytes,
+            change_offsets: change_offsets.clone(),
             ..Entries::default()
         }
     }
@@ -109,6 +113,12 @@ impl Entries {
     /// Returns the entries from offset `start` on.
     pub(super) fn iter_from(&self, start: usize) -> impl Iterator<Item = &eraftpb::Entry> {
         (start..).map_while(|offset| self.get(offset))
+    }
+
+    /// Returns the membership changes from offset `start` on.
+    pub(super) fn changes_from(&self, start: usize) -> impl Iterator<Item = &eraftpb::Entry> {
+        let earlier_count = self.change_offsets.partition_point(|offset| *offset < start);
+        self.change_offsets[earlier_count..].iter().filter_map(|offset| self.get(*offset))
     }
 
     /// Returns the memory that the entries take, in bytes.
@@ -151,6 +161,9 @@ impl Entries {
     }
 
     pub(super) fn push(&mut self, entry: eraftpb::Entry) {
+        if entry.get_entry_type() != eraftpb::EntryType::EntryNormal {
+            self.change_offsets.push(self.len());
+        }
         if self.chunks.back().is_none_or(|last_chunk| last_chunk.entries.len() == CHUNK_ENTRIES) {
             self.add_chunk();
         }
@@ -185,6 +198,10 @@ impl Entries {
             self.truncate(0);
             return;
         }
+        self.change_offsets.retain(|offset| *offset >= count);
+        for offset in &mut self.change_offsets {
+            *offset -= count;
+        }
         let physical_start = self.removed_prefix_len + count;
         for chunk in self.chunks.drain(..physical_start / CHUNK_ENTRIES) {
             self.bytes -= chunk.bytes;
@@ -217,6 +234,7 @@ impl Entries {
 
     /// Keeps the first `len` entries.
     pub(super) fn truncate(&mut self, len: usize) {
+        self.change_offsets.retain(|offset| *offset < len);
         if len == 0 {
             self.garbage.extend(self.chunks.drain(..));
             self.removed_prefix_len = 0;

@@ -244,14 +244,16 @@ impl Log {
         entries
     }
 
-    /// Returns the membership changes in `first_index..=last_index` that are in memory.
+    /// Returns the membership changes in `first_index..=last_index` that are in memory. It reads no other entries.
     pub(super) fn membership_changes(
         &self,
         first_index: LogIndex,
         last_index: LogIndex,
     ) -> impl Iterator<Item = Entry> {
-        self.entries_between(first_index, last_index)
-            .filter(|entry| entry.get_entry_type() != eraftpb::EntryType::EntryNormal)
+        let start_offset = self.offset_of(first_index.value()).unwrap_or(0);
+        self.entries
+            .changes_from(start_offset)
+            .take_while(move |entry| entry.index <= last_index.value())
             .cloned()
             .map(Entry::from_raft)
     }
@@ -443,6 +445,9 @@ impl Recovered {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::effort;
+    use crate::raft::membership::Change;
+    use crate::raft::message::Content;
 
     fn entry(index: u64, term: u64) -> Entry {
         let at = Position { index: LogIndex::new(index), term: Term::new(term) };
@@ -469,6 +474,22 @@ mod tests {
             log.copy_entries(LogIndex::new(2), LogIndex::new(9), 9, usize::MAX),
             vec![entry(2, 1), entry(3, 2)]
         );
+    }
+
+    #[test]
+    fn membership_changes_are_found_without_reading_other_entries() {
+        let change = |index| Entry { content: Content::Change(Change::Leave), ..entry(index, 1) };
+        let entries =
+            (2..=1000).map(|index| if index % 200 == 0 { change(index) } else { entry(index, 1) }).collect();
+        let mut log = Log::recover(birth(), hard_state(2, 300), entries).unwrap();
+        log.record_snapshot(entry(300, 1).at, &birth().membership);
+        log.compact(LogIndex::new(300));
+        log.append(&[entry(1000, 2)]);
+
+        let _ = effort::take();
+        let changes: Vec<Entry> = log.membership_changes(LogIndex::new(401), LogIndex::new(1000)).collect();
+        assert_eq!(effort::take(), 2);
+        assert_eq!(changes, [change(600), change(800)]);
     }
 
     #[test]
