@@ -30,7 +30,8 @@ use crate::base::id::{NodeId, PeerName};
 use crate::base::time::Instant;
 use crate::node::{Caller, Input, Lane, Message, NodeInput, NodeOutput, Peer, Request};
 
-/// Number of inputs after which the node is drained. Each request of a batch counts as one.
+/// Number of inputs after which the node is drained. Each request of a batch counts as one, and a message as its
+/// [weight](Message::weight).
 const INPUTS_PER_DRAIN: usize = 1024;
 /// Time for which a stopping node waits for its disk. Together with the graceful shutdown, it stays below the 30 s after
 /// which a supervisor usually kills the process.
@@ -190,12 +191,12 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
 
     /// Passes `first` and the items queued after it to the node, until it has had [`INPUTS_PER_DRAIN`] inputs.
     fn handle_queued_items(&mut self, first: Item) -> Result<(), DriverError> {
-        // The transport gets at most half of them, so that peers cannot starve callers.
-        let mut transport_input_budget = self.transport_inputs.len().min(INPUTS_PER_DRAIN / 2);
+        let mut transport_input_count = self.transport_inputs.len();
         let mut input_count = self.handle_item(first)?;
         while input_count < INPUTS_PER_DRAIN {
-            let queued = if transport_input_budget > 0 {
-                transport_input_budget -= 1;
+            // The transport gets only the first half, so that peers cannot starve callers.
+            let queued = if transport_input_count > 0 && input_count <= INPUTS_PER_DRAIN / 2 {
+                transport_input_count -= 1;
                 self.transport_inputs.try_recv().ok().map(Item::Single).or_else(|| self.inbox.try_recv())
             } else {
                 self.inbox.try_recv()
@@ -225,7 +226,9 @@ impl<N: ObservedNode + ?Sized, C: Clock, T: Transport, W: Workers> EventLoop<N, 
                 if let Some(sender) = input.announced_sender() {
                     self.announced_sender = Some(sender);
                 }
+                let weight = if let Input::Message { message, .. } = &input { message.weight() } else { 1 };
                 self.handle_input(input)?;
+                return Ok(weight);
             }
             Item::Single(Inbound::Shutdown) => {
                 tracing::info!("the node is shutting down");

@@ -18,6 +18,9 @@ use crate::partition::metadata::Alteration;
 use crate::partition::replicas;
 use crate::raft::{self, Membership, Position};
 
+/// Number of partitions in a replication message that add 1 to its [weight](Message::weight).
+const PARTITIONS_PER_WEIGHT: usize = 4;
+
 /// A message from one node to another.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Message {
@@ -193,6 +196,20 @@ impl Message {
             | Message::Meet { .. }
             | Message::Dismissed { .. } => Lane::Control,
         }
+    }
+
+    /// Returns the number of inputs that this message counts as, at least 1.
+    ///
+    /// A node sends no heartbeats until it is drained, and a replication message can carry thousands of partitions. So a
+    /// driver that passes several inputs before it drains the node should limit their total weight, for example to 1,024.
+    #[must_use]
+    pub fn weight(&self) -> usize {
+        let Message::Records(message) = self else { return 1 };
+        let partition_count = match message {
+            replicas::io::Message::Fetch(fetches) => fetches.len(),
+            replicas::io::Message::Fetched(deliveries) => deliveries.len(),
+        };
+        1 + partition_count / PARTITIONS_PER_WEIGHT
     }
 }
 

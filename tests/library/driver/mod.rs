@@ -10,12 +10,16 @@ use rivven_cluster::driver::{
     Clock, Completion, Disk, Driver, DriverError, Dropped, Handle, Inbound, Observer, StorageError,
     TokioClock, Transport, inbox,
 };
-use rivven_cluster::id::{LogIndex, PeerName, ReadId, WriteId};
+use rivven_cluster::id::{
+    LeaderEpoch, LogIndex, NodeEpoch, Offset, PartitionId, PeerName, ReadId, TopicId, WriteId,
+};
 use rivven_cluster::kv::{Command, KeyValue};
 use rivven_cluster::node::{
     Caller, Config, Durable, Event, Halt, Input, Message, Node, Output, Peer, Reply, Request, WriteBatch,
 };
 use rivven_cluster::partition::log::Read;
+use rivven_cluster::partition::replica::io::Fetch;
+use rivven_cluster::partition::replicas;
 use rivven_cluster::raft::{Entry, Role, Snapshot};
 use rivven_cluster::rng::Seed;
 use rivven_cluster::session::{Proposal, command_in};
@@ -94,6 +98,26 @@ impl<S> Observer<S> for Leads {
     fn output(&mut self, _now: Instant, output: &Output) {
         if matches!(output, Output::Event(Event::Standing(standing)) if standing.role == Role::Leader) {
             let _ = self.0.send(());
+        }
+    }
+}
+
+/// An observer that reports how many messages the node has handled before each drain.
+struct MessagesPerDrain {
+    count: usize,
+    counts: mpsc::UnboundedSender<usize>,
+}
+
+impl<S> Observer<S> for MessagesPerDrain {
+    fn input(&mut self, _now: Instant, input: &Input) {
+        if matches!(input, Input::Message { .. }) {
+            self.count += 1;
+        }
+    }
+
+    fn settled(&mut self, _now: Instant, _node: &Node<S>) {
+        if self.count > 0 {
+            let _ = self.counts.send(core::mem::take(&mut self.count));
         }
     }
 }
@@ -206,6 +230,38 @@ async fn peer_message_in_a_separate_queue_does_not_wait_behind_requests() {
     let message = handle.input(Input::Unreachable(crate::support::node(2)));
     tokio::time::timeout(std::time::Duration::from_secs(1), message).await.expect("there is room for it");
     assert!(matches!(inputs.try_recv(), Ok(Inbound::Input(Input::Unreachable(_)))));
+}
+
+/// Followers retry all their fetches while a leader is paused, so it finds many large messages when it resumes.
+#[tokio::test(start_paused = true)]
+async fn node_is_drained_between_messages_with_many_partitions() {
+    let fetch = Fetch {
+        session: NodeEpoch::new(1),
+        leader_epoch: LeaderEpoch::new(1),
+        at: Offset::new(0),
+        last_epoch: None,
+        knows: (Offset::new(0), Offset::new(0)),
+    };
+    let fetches = (0..2000).map(|number| (PartitionId { topic: TopicId::new(1), number }, fetch)).collect();
+    let message = Message::Records(replicas::io::Message::Fetch(fetches));
+    let (mut handle, receiver) = inbox();
+    let inputs = handle.separate_inputs();
+    for _ in 0..6 {
+        handle.input(Input::Message { from: crate::support::node(2), message: message.clone() }).await;
+    }
+
+    let config = Config { peers: BTreeSet::new(), ..crate::support::config(1, 1) };
+    let clock = TokioClock::start();
+    let node = Node::start(config, Seed::new(1), Durable::default(), KeyValue::default(), clock.now());
+    let (counts, mut reported_counts) = mpsc::unbounded_channel();
+    let observer = MessagesPerDrain { count: 0, counts };
+    let disk = Memory::default();
+    let driver = Driver::new(node.expect("an empty disk"), clock, Nobody, disk, observer, receiver);
+    let task = tokio::spawn(driver.with_inputs(inputs).run());
+    for _ in 0..3 {
+        assert_eq!(reported_counts.recv().await, Some(2));
+    }
+    task.abort();
 }
 
 #[tokio::test(start_paused = true)]

@@ -24,8 +24,8 @@ use crate::reachable;
 const BUSY_TIME_MIN: u64 = MILLISECOND;
 /// A node stalls after one in this many steps.
 const STALL_ONE_IN: u64 = 8;
-/// Maximum number of inputs in a batch, as in the driver.
-const BATCH_EVENTS_MAX: usize = 1024;
+/// Number of inputs after which a batch ends, as in the driver. A message counts as its weight.
+const BATCH_INPUTS_MAX: usize = 1024;
 /// Number of filler commands that are proposed together.
 const COMMANDS_PER_BURST: u64 = 500;
 /// Time between two bursts of filler commands, in nanoseconds.
@@ -87,7 +87,7 @@ impl<A: Application> World<A> {
         if batch.is_empty() {
             return;
         }
-        let later_events = batch.split_off(batch.len().min(BATCH_EVENTS_MAX));
+        let later_events = batch.split_off(first_batch_len(&batch));
         host.is_receiving_batch = true;
         if batch.len() > 1 {
             reachable!(self.coverage, InputsBatched);
@@ -129,4 +129,16 @@ impl<A: Application> World<A> {
         let host = &self.hosts[index_of(node)];
         !host.is_deferring_events() && host.process.as_ref().is_some_and(Process::has_committed_in_its_term)
     }
+}
+
+/// Returns how many of `events` the driver would pass to the node before it drains the node.
+fn first_batch_len(events: &[Event]) -> usize {
+    let mut input_count = 0;
+    for (event_count, event) in events.iter().enumerate() {
+        if input_count >= BATCH_INPUTS_MAX {
+            return event_count;
+        }
+        input_count += if let Event::Message { message, .. } = event { message.weight() } else { 1 };
+    }
+    events.len()
 }
