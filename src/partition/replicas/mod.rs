@@ -134,6 +134,8 @@ pub use self::settings::Settings;
 const BYTES_PER_WORK_UNIT: usize = 4096;
 /// Maximum number of consumers that one call of `handle_timeout` expires. If more are due, the next call is due at once.
 const EXPIRED_CONSUMERS_MAX: usize = 1000;
+/// Maximum number of replica timers that one call of `handle_timeout` fires. If more are due, the next call is due at once.
+const FIRED_TIMERS_MAX: usize = 2000;
 /// Simulated [`effort`] of one operation on a replica.
 const REPLICA_EFFORT: u64 = 10;
 /// Number of bytes of sent records that count as one unit of simulated [`effort`].
@@ -500,9 +502,10 @@ impl Replicas {
         }
     }
 
-    /// Fires all timers that are due.
+    /// Fires the timers that are due. If there are too many for one call, the [`deadline`](Replicas::deadline) stays due.
     pub fn handle_timeout(&mut self, now: Instant) {
-        while let Some((_, id)) = self.timers.pop_first_if_due(now) {
+        for _ in 0..FIRED_TIMERS_MAX {
+            let Some((_, id)) = self.timers.pop_first_if_due(now) else { break };
             let hosted = self.hosted.get_mut(&id).expect("a timer is removed with its replica");
             hosted.timer = None;
             hosted.replica.handle_timeout(now);

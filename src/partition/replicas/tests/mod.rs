@@ -640,3 +640,22 @@ fn caught_up_follower_stays_in_isr_with_any_timeout_settings() {
         assert_eq!(replica.stats().put_out, 0, "lag_max {lag_max:?}, wait_max {wait_max:?}");
     }
 }
+
+#[test]
+fn one_timeout_fires_a_bounded_number_of_replica_timers() {
+    let mut world = World::new(FIRED_TIMERS_MAX + 1, Settings::default());
+    let now = world.now;
+    let replicas = &mut world.hosts.get_mut(&id(1)).unwrap().replicas;
+    let partitions = replicas.all(&world.metadata);
+    replicas.observe(now, &world.metadata, &partitions);
+    for (partition, hosted) in &mut replicas.hosted {
+        hosted.timer = Some(now);
+        replicas.timers.insert((now, *partition));
+    }
+
+    replicas.handle_timeout(now);
+    assert_eq!(replicas.timers.len(), 1);
+    assert_eq!(replicas.deadline(), Some(now));
+    replicas.handle_timeout(now);
+    assert!(replicas.timers.is_empty());
+}
