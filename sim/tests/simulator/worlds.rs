@@ -237,6 +237,12 @@ fn clocks_that_are_ahead_and_then_behind_expire_nothing_early() {
 }
 
 #[test]
+fn transfer_just_before_the_end_of_slow_disks_may_leave_no_leader() {
+    let report = rivven_sim::world::run(&regression("transfer-on-slow-disks"), Options::default());
+    assert_eq!(report.violation, None);
+}
+
+#[test]
 fn batch_without_a_producer_id_ages_while_it_waits_for_the_disk() {
     let report = rivven_sim::world::run(&regression("batch-behind-a-hung-disk"), Options::default());
     assert_eq!(report.violation, None);

@@ -179,7 +179,7 @@ exemptions! {
     EarlyFault "the first feature level is not judged after an early fault"
         compatibility("unless an initial member stops in the first 10 s"),
     SlowSnapshot "a caller stops waiting for a snapshot" SUSPENDED_INVARIANTS,
-    SlowHandOver "on slow disks, a cluster need not have a leader soon after an operator's transfer" SUSPENDED_INVARIANTS,
+    SlowHandOver "on slow disks, a cluster need not yet have replaced a leader that an operator has deposed" SUSPENDED_INVARIANTS,
     OwnerlessLease "at level 5, a restricted client loses a lease from before access control"
         compatibility("Restricting a client ends the leases that it opened below level 5."),
 }

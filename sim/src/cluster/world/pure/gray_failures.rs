@@ -3,11 +3,12 @@
 //! An [`Ailment`] is a kind of gray failure. `host` is the number of a host, counted from 1. The scenario's parameters (its
 //! `shape`) and the `window` of a fault have their times in milliseconds, and the world in nanoseconds.
 
-use rivven_cluster::node::{Lane, Message, Node};
+use rivven_cluster::node::{Lane, Message, Node, Output};
 use rivven_cluster::primitives::to_u64;
 use rivven_cluster::raft::{self, Body};
 
 use super::network::link_down_input;
+use super::process::Process;
 use super::{World, index_of};
 use crate::cluster::app::{Application, Recorded};
 use crate::cluster::checkers::{Exemption, Rule};
@@ -22,9 +23,9 @@ const STALE_NAME_MILLIS: u64 = 2500;
 /// Time within which a node must report a problem, in maximum election timeouts.
 const DIAGNOSIS_TIMEOUTS: u64 = 14;
 
-/// Time that a leadership transfer may take on slow disks, in maximum election timeouts. It needs three writes, each as
-/// long as a timeout, and the fourth timeout is the margin.
-const SLOW_TRANSFER_TIMEOUTS: u64 = 4;
+/// Time after an operator's request within which a leader tells its successor to campaign, in maximum election timeouts. It
+/// abandons the transfer after two, and the third is the margin.
+const TRANSFER_TIMEOUTS: u64 = 3;
 
 /// A gray failure that is in effect.
 struct ActiveFailure<'a> {
@@ -125,6 +126,7 @@ impl<A: Application> World<A> {
         self.fault_effects.record(self.scenario.faults[fault_index].id, FaultKind::Ailment);
         match failure {
             Ailment::SlowDisks => {
+                self.leader_deposed_at = None;
                 if let Some(leader_host) = self.established_leader_host() {
                     self.restart_process(leader_host);
                 }
@@ -153,7 +155,8 @@ impl<A: Application> World<A> {
     /// Ends a gray failure and checks its diagnosis, unless it never began.
     pub(super) fn end_gray_failure(&mut self, host: u64, failure: Ailment) {
         if self.gray_failure_index.is_some() {
-            if failure == Ailment::SlowDisks && self.may_be_transferring_leadership() {
+            let is_leaderless = self.established_leader_host().is_none();
+            if failure == Ailment::SlowDisks && is_leaderless && self.leader_deposed_at.is_some() {
                 self.checkers.record_exemption(Exemption::SlowHandOver);
             }
             let verdict = self.check_diagnosis(host, failure);
@@ -162,9 +165,27 @@ impl<A: Application> World<A> {
         self.gray_failure_index = None;
     }
 
-    /// Checks whether a leadership transfer may still be in progress on slow disks.
-    fn may_be_transferring_leadership(&self) -> bool {
-        self.now < self.last_transfer_request_at + SLOW_TRANSFER_TIMEOUTS * self.election_timeout_max_ns()
+    /// Records that an operator deposes the leader, if `output` tells a successor to campaign after an operator's request.
+    pub(super) fn detect_requested_transfer(&mut self, output: &Output) {
+        if let Output::Send { message: Message::Raft(message), .. } = output
+            && message.body == Body::TimeoutNow
+            && self.now < self.last_transfer_request_at + TRANSFER_TIMEOUTS * self.election_timeout_max_ns()
+        {
+            self.leader_deposed_at = Some(self.now);
+        }
+    }
+
+    /// Records that the leader which an operator has deposed is replaced, if `host` was elected since and has committed.
+    pub(super) fn detect_replaced_leader(&mut self, host: u64) {
+        let has_elected = self.leader_deposed_at.is_some_and(|deposed_at| deposed_at < self.last_election_at);
+        if has_elected && self.is_established_leader(host) {
+            self.leader_deposed_at = None;
+        }
+    }
+
+    /// Checks whether the node on `host` is a leader that has committed an entry in its term.
+    pub(super) fn is_established_leader(&self, host: u64) -> bool {
+        self.hosts[index_of(host)].process.as_ref().is_some_and(Process::has_committed_in_its_term)
     }
 
     /// Checks that the nodes report this failure of `host` or have recovered from it, and that they raise no false alarm.
@@ -194,7 +215,8 @@ impl<A: Application> World<A> {
                 is_reported_by_host("disk_hung") || !must_report
             }
             Ailment::SlowDisks => {
-                (leader.is_some() || self.may_be_transferring_leadership())
+                // An election on slow disks is given the whole fault. One that an operator has caused has had less time.
+                (leader.is_some() || self.leader_deposed_at.is_some())
                     && problems.iter().any(|(_, problem)| problem.kind() == "disk_slow")
             }
             Ailment::Nat => is_reported_by_host("unanswered") && is_reported_about_host("unreachable"),

@@ -195,6 +195,8 @@ pub struct World<A: Application> {
     last_election_at: u64,
     /// Time at which an operator last requested a leadership transfer, or 0 before the first request.
     last_transfer_request_at: u64,
+    /// Time at which an operator deposed the leader, by a transfer or a restart. `None` once a later leader has committed.
+    leader_deposed_at: Option<u64>,
     /// Keeps the messages on each path in order, unless a fault lets one overtake.
     arrival_order: Arrivals,
     checkers: Checkers,
@@ -259,6 +261,7 @@ impl<A: Application> World<A> {
             armed_faults: Vec::new(),
             last_election_at: 0,
             last_transfer_request_at: 0,
+            leader_deposed_at: None,
             app,
             seed,
             now: 0,

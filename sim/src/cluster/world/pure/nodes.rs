@@ -123,6 +123,7 @@ impl<A: Application> World<A> {
         let Some(process) = &mut self.host(node).process else { return };
         let effort = process.take_effort();
         self.charge_effort(node, effort);
+        self.detect_replaced_leader(node);
         self.record_timeline_state(node);
         self.check_step(node, output_count);
         self.schedule_timer_or_stop(node);
@@ -182,6 +183,7 @@ impl<A: Application> World<A> {
     fn observe_output(&mut self, node: u64, output: &Output) {
         self.host(node).has_partition_output |= concerns_partitions(output);
         self.checkers.on_output(self.roster.node_id_on(node), output);
+        self.detect_requested_transfer(output);
         self.coverage.observe(node, output);
         self.trace.record(self.now, &Record::Output { node, output });
     }

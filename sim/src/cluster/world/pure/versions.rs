@@ -83,6 +83,9 @@ impl<A: Application> World<A> {
     /// operator or a fault keeps down gets that version at its next start.
     pub(super) fn change_version(&mut self, node: u64) {
         if self.roster.may_start(node) && !self.host(node).is_kept_down {
+            if self.is_established_leader(node) {
+                self.leader_deposed_at = Some(self.now);
+            }
             self.kill_process(node);
             self.schedule_start(node, VERSION_CHANGE_MILLIS);
         }

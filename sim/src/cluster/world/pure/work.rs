@@ -126,8 +126,7 @@ impl<A: Application> World<A> {
 
     /// Checks whether a node is a leader that has committed in its term, and is neither paused nor busy.
     pub(super) fn is_active_leader(&self, node: u64) -> bool {
-        let host = &self.hosts[index_of(node)];
-        !host.is_deferring_events() && host.process.as_ref().is_some_and(Process::has_committed_in_its_term)
+        !self.hosts[index_of(node)].is_deferring_events() && self.is_established_leader(node)
     }
 }
 
