@@ -156,13 +156,19 @@ impl<A: Application> World<A> {
     pub(super) fn end_gray_failure(&mut self, host: u64, failure: Ailment) {
         if self.gray_failure_index.is_some() {
             let is_leaderless = self.established_leader_host().is_none();
-            if failure == Ailment::SlowDisks && is_leaderless && self.leader_deposed_at.is_some() {
+            if failure == Ailment::SlowDisks && is_leaderless && self.is_leader_recently_deposed() {
                 self.checkers.record_exemption(Exemption::SlowHandOver);
             }
             let verdict = self.check_diagnosis(host, failure);
             self.checkers.record_check(Rule::Diagnosis, verdict);
         }
         self.gray_failure_index = None;
+    }
+
+    /// Checks whether an operator has deposed the last leader less than [`DIAGNOSIS_TIMEOUTS`] election timeouts ago.
+    fn is_leader_recently_deposed(&self) -> bool {
+        let election_time = DIAGNOSIS_TIMEOUTS * self.election_timeout_max_ns();
+        self.leader_deposed_at.is_some_and(|deposed_at| self.now < deposed_at + election_time)
     }
 
     /// Records that an operator deposes the leader, if `output` tells a successor to campaign after an operator's request.
@@ -215,8 +221,7 @@ impl<A: Application> World<A> {
                 is_reported_by_host("disk_hung") || !must_report
             }
             Ailment::SlowDisks => {
-                // An election on slow disks is given the whole fault. One that an operator has caused has had less time.
-                (leader.is_some() || self.leader_deposed_at.is_some())
+                (leader.is_some() || self.is_leader_recently_deposed())
                     && problems.iter().any(|(_, problem)| problem.kind() == "disk_slow")
             }
             Ailment::Nat => is_reported_by_host("unanswered") && is_reported_about_host("unreachable"),
