@@ -242,7 +242,6 @@ impl StateTransfer {
             }
         });
         transfer.gap = gap;
-        let has_request_changed = transfer.request != *request;
         transfer.request = request.clone();
         // The database installs a complete copy over several rounds, and may have more of it to install.
         if resources.has_more {
@@ -253,10 +252,6 @@ impl StateTransfer {
             transfer.next_send_at = Some(cx.now.max(transfer.first_sent_at + rate_limit_delay));
         } else if transfer.next_send_at.is_none() && transfer.chunk.is_none() {
             // No request is scheduled and no chunk waits: the transfer is new, or the last chunk was of no use.
-            // A changed request needs a new number, or the source would take it for a repetition.
-            if has_request_changed && transfer.attempts > 0 {
-                self.request_number += 1;
-            }
             // The backoff is one heartbeat interval for each attempt, with a cap.
             let backoff = cx.config.timing.heartbeat_interval * transfer.attempts.min(ATTEMPTS_BEFORE_LEADER);
             transfer.next_send_at = Some(cx.now + backoff);
@@ -322,7 +317,7 @@ impl StateTransfer {
         if !is_in_flight || transfer.source != Some(from) || request_number != self.request_number {
             return;
         }
-        // The source answers a repeated request with an empty chunk, so its first answer was lost.
+        // The source answers a repeated request with an empty chunk, so its first answer was lost, or the request has changed.
         if chunk.is_empty() {
             self.request_number += 1;
             transfer.next_send_at = Some(cx.now);
