@@ -228,9 +228,15 @@ impl Client {
         let deadline = Instant::now() + self.request_timeout();
         // The error of an earlier attempt that may have raised the level.
         let mut unknown_outcome_error = None;
+        // Counts from the last answer. Otherwise one attempt that is lost near the deadline would hide all refusals before it.
+        let mut answer_deadline = deadline;
         loop {
             let command = Box::new(Command::SetFeatureLevel { from: expected_level, to: target_level });
-            let refusal = match self.call(Request::Propose(Proposal::Metadata(command))).await {
+            let result = self.call(Request::Propose(Proposal::Metadata(command))).await;
+            if !matches!(result, Err(ClientError::Unknown(_))) {
+                answer_deadline = Instant::now() + self.request_timeout();
+            }
+            let refusal = match result {
                 // The command is committed, and the metadata state machine has applied or refused it.
                 Ok(Reply::Ordered { answer, .. }) => match *answer {
                     Ok(_) => return Ok(()),
@@ -249,9 +255,9 @@ impl Client {
                     continue;
                 }
                 // The command is idempotent, so a later answer can settle its outcome.
-                Err(error @ ClientError::Unknown(_)) if Instant::now() < deadline => {
+                Err(error @ ClientError::Unknown(_)) if Instant::now() < answer_deadline => {
                     unknown_outcome_error = Some(error);
-                    self.shared.back_off(deadline).await;
+                    self.shared.back_off(answer_deadline).await;
                     continue;
                 }
                 Err(ClientError::Rejected(reason @ Rejection::Unregistered(_))) => {

@@ -1,9 +1,11 @@
 //! Administration, topics and typed requests.
 
 use core::assert_matches;
+use core::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
 
 use super::script::{Cluster, address, id};
 use crate::application::kv::{Answer, Transaction};
@@ -61,6 +63,22 @@ async fn raising_the_feature_level_stays_unknown_until_an_answer_settles_it() {
     assert_matches!(raise(&[Reply::Unknown, forbidden()]).await, Err(ClientError::Unknown(_)));
     assert_matches!(raise(&[Reply::Unknown, unregistered]).await, Err(ClientError::NotUpgraded(_)));
     assert_eq!(raise(&[Reply::Unknown, forbidden(), ordered(Ok(Outcome::Same))]).await, Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn attempt_lost_at_the_deadline_does_not_hide_why_the_level_cannot_be_raised() {
+    let cluster = Cluster::at_level(2);
+    let unregistered = || [Reply::Rejected(Rejection::Unregistered(id(2)))];
+    let client = cluster.replies(unregistered()).client();
+    let lose_attempts_around_the_deadline = async {
+        let second = Duration::from_secs(1);
+        sleep(client.request_timeout().saturating_sub(second)).await;
+        cluster.replies([Reply::Unknown]);
+        sleep(second * 2).await;
+        cluster.replies(unregistered());
+    };
+    let (result, ()) = tokio::join!(client.raise_feature_level(), lose_attempts_around_the_deadline);
+    assert_matches!(result, Err(ClientError::NotUpgraded(_)));
 }
 
 #[tokio::test(start_paused = true)]
