@@ -75,9 +75,11 @@ impl Raft {
     }
 
     fn step_append_accepted(&mut self, follower: NodeId, accepted_index: LogIndex, message: Message) {
-        if self.is_of_current_term(&message) {
-            self.remove_answered_barrier(follower, accepted_index);
+        if !self.is_of_current_term(&message) {
+            self.step_raft_rs(follower, message);
+            return;
         }
+        self.remove_answered_barrier(follower, accepted_index);
         self.step_raft_rs(follower, message);
         self.resend_probe_if_lost(follower, accepted_index);
     }

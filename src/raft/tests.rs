@@ -161,6 +161,16 @@ fn lost_probe_is_sent_again_once_however_many_queries_report_it() {
 }
 
 #[test]
+fn acknowledgment_of_an_earlier_term_does_not_end_the_probing() {
+    let mut raft = leader();
+    let body = Body::AppendAccepted { index: LogIndex::new(2), commit: BIRTH.index };
+    let message = Message { to: node(1), term: Term::new(TERM.value() - 1), body };
+    raft.handle(raft.now, Input::Message { from: node(3), message });
+    let progress = raft.raw.raft.prs().get(3).unwrap();
+    assert_eq!((progress.state, progress.next_idx), (::raft::ProgressState::Probe, 3));
+}
+
+#[test]
 fn follower_never_repeats_a_barrier() {
     let mut raft = follower(2, BIRTH.index);
     raft.append_barriers.insert(node(3), LogIndex::new(2));
