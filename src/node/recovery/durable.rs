@@ -3,7 +3,7 @@
 //! [`marks`] are special entries at the end of the log. They record a planned recovery, or that the node is superseded.
 
 use super::marks;
-use super::replay::replay_cluster_state;
+use super::replay::{replay_address, replay_cluster_state};
 #[cfg(feature = "storage")]
 use crate::application::state_machine::StateMachine;
 use crate::base::id::{BootId, LogIndex, NodeId, PeerName, WriteId};
@@ -98,12 +98,10 @@ impl Durable {
         Ok(replay_cluster_state(snapshot, &self.entries)?)
     }
 
-    /// Returns the address of a member after all entries, if the state is readable and has one.
+    /// Returns the last address of a member, if the state is readable and has one.
     #[must_use]
     pub fn address_of(&self, node: NodeId) -> Option<PeerName> {
-        let cluster_state = self.cluster_state().ok()?;
-        let listing = cluster_state.directory().find(node)?;
-        Some(listing.address.clone())
+        replay_address(self.snapshot.as_ref()?, &self.entries, node)
     }
 
     /// Returns the address of each member, skipping the members whose address is unknown.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::*;
 use crate::application::kv::{self, KeyValue};
 use crate::base::features::LEASES;
-use crate::base::id::{LeaderEpoch, NodeEpoch, RequestId, Token};
+use crate::base::id::{LeaderEpoch, NodeEpoch, PeerName, RequestId, Token};
 use crate::base::machine::Machine as _;
 use crate::base::rng::Seed;
 use crate::base::time::Instant;
@@ -163,6 +163,17 @@ fn forced_recovery_keeps_a_feature_level_that_was_raised_after_a_removal() {
     let batch = durable.survive_at(id(1), WALL).unwrap().batch;
     let node = start(after(durable, batch));
     assert_eq!(node.metadata().feature_level(), LEASES);
+}
+
+#[test]
+fn node_keeps_its_address_while_its_removal_is_in_its_log() {
+    let address: PeerName = "node2:9093".parse().unwrap();
+    let listing = Listing { address: address.clone(), token: Token::new(7), votes: true };
+    let entries = vec![
+        Entry::of_command(at(2), seal_listing(ClusterTime::default(), id(2), listing)),
+        Entry { at: at(3), content: Content::Change(Change::one(Step::Remove(id(2)))) },
+    ];
+    assert_eq!(Durable { entries, ..formed() }.address_of(id(2)), Some(address));
 }
 
 #[test]
