@@ -68,6 +68,8 @@ fn survivor_serves_its_partitions_resets_the_rest_and_replicates_to_new_nodes() 
 
     // Two partitions had their only replica on other nodes.
     nodes.until(&["topic", "describe", "scattered"], 3, |topic| leaderless(topic) == Some(2));
+    let advice = text(&nodes.operate(&["health"], 3).stdout);
+    assert!(advice.contains("next: `topic elect scattered --unsafe`"), "{advice}");
     let elect = ["topic", "elect", "scattered", "--unsafe", "--yes"];
     nodes.assert_needs_operator(&elect, 3);
     let elected = nodes.operate(&elect, 3);

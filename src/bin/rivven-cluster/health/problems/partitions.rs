@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use rivven_cluster::id::NodeId;
-use rivven_cluster::partition::metadata::{Metadata, Partition, TopicSpec};
+use rivven_cluster::partition::metadata::{Metadata, NodeState, Partition, TopicSpec};
 use rivven_cluster::quic::{ClusterHealth, CrowdedPartition};
 
 use super::finding::{Finding, Severity};
@@ -48,7 +48,7 @@ pub fn examine(health: &ClusterHealth, findings: &mut Vec<Finding>) {
     let mut groups = SymptomGroups::default();
     for (_, topic) in metadata.topics() {
         for (partition_number, partition) in topic.partitions.iter().enumerate() {
-            groups.add(&topic.spec, partition_number, partition);
+            groups.add(metadata, &topic.spec, partition_number, partition);
         }
     }
     let SymptomGroups { leaderless, rejecting_writes, out_of_sync, moving, lacking_replicas } = groups;
@@ -122,6 +122,12 @@ fn explain_leaderless(
     leaderless: &SymptomGroup<'_>,
 ) -> Option<Finding> {
     let topic = leaderless.first_topic()?;
+    let unclean_election = format!("`topic elect {topic} --unsafe`, which loses records");
+    if leaderless.awaited_nodes.is_empty() {
+        let partitions = leaderless.describe_partitions();
+        let message = format!("{partitions} cannot be read or written, because no replica has all records");
+        return Some(Finding::problem("partitions_leaderless", message, unclean_election));
+    }
     let message = format!(
         "{} cannot be read or written without {}",
         leaderless.describe_partitions(),
@@ -130,7 +136,7 @@ fn explain_leaderless(
     let is_replicated =
         metadata.topic_named(topic).is_some_and(|(_, topic_metadata)| topic_metadata.spec.replicas > 1);
     let last_resort = if is_replicated {
-        format!("`topic elect {topic} --unsafe`, which loses records")
+        unclean_election
     } else {
         format!(
             "save the other partitions with `consume {topic} --partition N`, and run `topic delete {topic}`, because it has no other replica"
@@ -149,7 +155,13 @@ fn explain_leaderless(
 
 impl<'a> SymptomGroups<'a> {
     /// Adds a partition to the group of its worst symptom, unless it is healthy.
-    fn add(&mut self, topic: &'a TopicSpec, partition_number: usize, partition: &Partition) {
+    fn add(
+        &mut self,
+        metadata: &Metadata,
+        topic: &'a TopicSpec,
+        partition_number: usize,
+        partition: &Partition,
+    ) {
         // The partition waits for its replicas outside the ISR, unless its symptom selects others below.
         let mut awaited_nodes: Vec<NodeId> = partition.replicas.clone();
         awaited_nodes.retain(|node| !partition.in_sync.contains(node));
@@ -157,7 +169,12 @@ impl<'a> SymptomGroups<'a> {
         let group = if partition.leader.is_none() {
             // Only a replica with all committed records can become the leader: one in the ISR, or an eligible one (KIP-966).
             let complete_replicas: Vec<NodeId> = [&partition.in_sync[..], &partition.eligible[..]].concat();
-            if !complete_replicas.is_empty() {
+            if complete_replicas.is_empty() {
+                // An unclean election can choose among the running replicas at once.
+                let is_running =
+                    |node| metadata.node(node).is_some_and(|record| record.state == NodeState::Active);
+                awaited_nodes.retain(|node| !is_running(*node));
+            } else {
                 awaited_nodes = complete_replicas;
             }
             &mut self.leaderless
