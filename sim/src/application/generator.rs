@@ -259,7 +259,9 @@ impl FaultGenerator {
         let kind = self.permitted_kind(drawn_kind);
         let first_victim = self.random_victim(kind, targets, LONG_FAULT_BUSY_EIGHTHS);
         let voter_count = targets.voter_count();
-        let victims = if self.is_confined_to_one_host(kind) {
+        // A node usually survives a disk that fills, so that fault need not spare the other nodes.
+        let fills_disks_of_nodes = kind == FaultKind::DiskFills && targets.node_count > 0;
+        let victims = if self.is_confined_to_one_host(kind) && !fills_disks_of_nodes {
             vec![first_victim]
         } else if kind == FaultKind::DiskFills {
             // Clients do not notice one full disk, so the disks of all voters fill.
@@ -521,5 +523,25 @@ mod tests {
         };
         let hits = (0..300).filter(|seed| plan_of(*seed, &targets, 0..20_000).faults.iter().any(is_hit));
         assert!(hits.count() >= 100);
+    }
+
+    /// The first fault does not depend on what the application does, so every test of a minute meets this one.
+    #[test]
+    fn a_default_seed_begins_by_filling_the_disks_of_all_nodes() {
+        let targets = Targets {
+            host_count: 5,
+            node_count: 3,
+            busy_hosts: vec![4],
+            resource_callers: Vec::new(),
+            has_changed_files: false,
+        };
+        let fills_all_disks = |seed| {
+            let is_long_fill = |window: &&Window| {
+                window.fault.kind() == FaultKind::DiskFills
+                    && window.ends - window.begins >= RETRY_EXHAUSTION_MS
+            };
+            plan_of(seed, &targets, 0..60_000).faults.iter().take(3).filter(is_long_fill).count() == 3
+        };
+        assert!((0..20).any(fills_all_disks));
     }
 }

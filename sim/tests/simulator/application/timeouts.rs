@@ -154,7 +154,8 @@ async fn call_everything(host: Host) -> Outcome {
             GroupConsumer::join(partitions, "billing", "orders", GroupSettings::default()).await?;
         loop {
             if member.next().await.is_ok() {
-                sleep(seconds(1)).await;
+                // A slow handler, during which the member's lease can expire.
+                sleep(seconds(20)).await;
                 member.commit().await?;
             }
         }
