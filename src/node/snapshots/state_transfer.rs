@@ -33,7 +33,7 @@
 use core::time::Duration;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use crate::application::state_machine::CallError;
 use crate::application::state_machine::stored::{
@@ -104,7 +104,7 @@ struct Transfer {
     /// The node that is asked for chunks. `None` until one is known.
     source: Option<NodeId>,
     /// The request for the next chunk, as the database has encoded it.
-    #[serde(serialize_with = "serialize_request")]
+    #[serde(serialize_with = "payload::plain")]
     request: Bytes,
     /// The response to `request`, until a round stores it.
     chunk: Option<StateChunk>,
@@ -122,11 +122,6 @@ struct StateChunk {
     source: NodeId,
     #[serde(serialize_with = "payload::part")]
     bytes: Bytes,
-}
-
-/// Serializes a request for a flight recording. It must be redacted like [`MaintenanceResult::request`], because a replay compares the two.
-fn serialize_request<S: Serializer>(request: &Bytes, serializer: S) -> Result<S::Ok, S::Error> {
-    payload::plain(request, serializer)
 }
 
 /// The progress of a node that fetches its state from another node.
