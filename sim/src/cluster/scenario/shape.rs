@@ -503,6 +503,8 @@ impl Shape {
                 self.configure_large_cluster(*pick(rng, &[3, 5]));
                 self.snapshot_entries = u64::from(u32::MAX);
                 self.backlog = rng.between(100_000, 300_000);
+                // In smaller parts, a backup of their megabytes would take thousands of round trips.
+                self.snapshot_part_bytes = self.snapshot_part_bytes.max(1000);
             }
         }
     }
