@@ -85,6 +85,42 @@ fn survivor_serves_its_partitions_resets_the_rest_and_replicates_to_new_nodes() 
     assert_eq!(nodes.consumed("orders", 4), 8);
 }
 
+/// The advice for one topic would destroy the other.
+#[test]
+fn partitions_that_lack_a_leader_for_different_reasons_get_separate_advice() {
+    let mut nodes = Nodes::prepare_up_to(5, PARTITIONING);
+    for (node, peers) in [(1, [2, 3]), (2, [1, 3]), (3, [1, 2])] {
+        nodes.run_with_peers(node, &peers);
+    }
+    nodes.until(&["node", "list"], 1, |listed| active(listed) == [1, 2, 3]);
+    nodes.create("early", "1");
+    for node in 1..=3 {
+        nodes.kill(node);
+    }
+    nodes.shown(&["recover", "--unsafe", "--yes"], 1);
+    nodes.run(1);
+    for node in [4, 5] {
+        nodes.run_with_peers(node, &[1]);
+    }
+    nodes.until(&["node", "list"], 1, |listed| active(listed) == [1, 4, 5]);
+    nodes.until(&["status"], 1, |status| status["raft"]["voters"].as_array().map(Vec::len) == Some(3));
+    nodes.create("late", "1");
+    nodes.kill(5);
+    nodes.until(&["topic", "describe", "late"], 1, |topic| leaderless(topic) > Some(0));
+
+    let advice = text(&nodes.operate(&["health"], 1).stdout);
+    assert!(advice.contains("next: `topic elect early --unsafe`"), "{advice}");
+    assert!(advice.contains("`topic delete late`") && !advice.contains("`topic delete early`"), "{advice}");
+
+    for (selection, reason) in
+        [(&["late"][..], "still without a leader"), (&["early", "--partition", "3"], "has no partition 3")]
+    {
+        let failed = nodes.operate(&[&["topic", "elect", "--unsafe", "--yes"], selection].concat(), 1);
+        assert_eq!(failed.status.code(), Some(1));
+        assert!(text(&failed.stderr).contains(reason), "{}", text(&failed.stderr));
+    }
+}
+
 /// A node that shut down in order has left all in-sync sets before. Its data is served all the same.
 #[test]
 fn backup_of_a_repeatedly_restarted_follower_is_restored_with_its_topics() {

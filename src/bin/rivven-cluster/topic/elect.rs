@@ -9,7 +9,7 @@ use rivven_cluster::quic::Client;
 use crate::confirm::confirm_by_name;
 use crate::connection::{ConnectionOptions, format_ids, to_node_id};
 use crate::output::Failure;
-use crate::plural::counted;
+use crate::plural::{counted, counted_with_verb};
 
 /// Options that select the partitions and their new leader.
 #[derive(clap::Args)]
@@ -40,30 +40,46 @@ struct PlannedElection {
     leader: NodeId,
 }
 
+#[derive(Default)]
+struct Plan {
+    elections: Vec<PlannedElection>,
+    /// Number of selected partitions that stay without a leader, because no replica can lead.
+    without_candidate_count: usize,
+}
+
 pub async fn elect(options: &Options) -> Result<(), Failure> {
     let (client, manager) = options.connection.for_administration().open_partition_manager().await?;
-    let elections = manager.with_metadata(|metadata| plan_elections(metadata, options))?;
-    if elections.is_empty() {
-        client.close();
-        println!("no leader to elect");
-        return Ok(());
-    }
-    if !options.yes && !confirm_by_name("topic", &options.name)? {
+    let plan = manager.with_metadata(|metadata| plan_elections(metadata, options))?;
+    if !plan.elections.is_empty() && !options.yes && !confirm_by_name("topic", &options.name)? {
         return Err(Failure("nothing was changed".to_owned()));
     }
-    let result = propose_elections(&client, &elections).await;
+    let result = propose_elections(&client, &plan.elections).await;
     client.close();
-    result
+    result?;
+    if plan.without_candidate_count > 0 {
+        return Err(Failure(format!(
+            "{} still without a leader; start a node that has a replica, or see `health`",
+            counted_with_verb(plan.without_candidate_count, "partition")
+        )));
+    }
+    if plan.elections.is_empty() {
+        println!("no leader to elect");
+    }
+    Ok(())
 }
 
 /// Chooses the new leaders, and prints them with what may be lost.
-fn plan_elections(metadata: &Metadata, options: &Options) -> Result<Vec<PlannedElection>, Failure> {
+fn plan_elections(metadata: &Metadata, options: &Options) -> Result<Plan, Failure> {
     let topic_name = &options.name;
     let (topic_id, topic) = metadata
         .topic_named(topic_name)
         .ok_or_else(|| Failure(format!("topic {topic_name:?} does not exist")))?;
     let requested_leader = options.node.map(to_node_id).transpose()?;
-    let mut elections = Vec::new();
+    let exists = |number: u32| usize::try_from(number).is_ok_and(|index| index < topic.partitions.len());
+    if let Some(number) = options.partitions.iter().find(|number| !exists(**number)) {
+        return Err(Failure(format!("topic {topic_name:?} has no partition {number}; see `topic describe`")));
+    }
+    let mut plan = Plan::default();
     for (number, partition) in (0..).zip(&topic.partitions) {
         let is_listed = options.partitions.contains(&number);
         let is_selected = is_listed || options.partitions.is_empty();
@@ -78,6 +94,7 @@ fn plan_elections(metadata: &Metadata, options: &Options) -> Result<Vec<PlannedE
         }
         let Some(leader) = choose_leader(metadata, partition, requested_leader) else {
             println!("partition {number}: none of the replicas {} can lead", format_ids(&partition.replicas));
+            plan.without_candidate_count += 1;
             continue;
         };
         let other_replicas: Vec<NodeId> =
@@ -97,13 +114,13 @@ fn plan_elections(metadata: &Metadata, options: &Options) -> Result<Vec<PlannedE
                 format_ids(&other_replicas)
             );
         }
-        elections.push(PlannedElection {
+        plan.elections.push(PlannedElection {
             partition: PartitionId { topic: topic_id, number },
             epoch: partition.epoch,
             leader,
         });
     }
-    Ok(elections)
+    Ok(plan)
 }
 
 /// Returns the requested node if it is an active replica. Without a request, returns the active replica that probably has the

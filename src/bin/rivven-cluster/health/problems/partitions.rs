@@ -31,7 +31,10 @@ struct PartitionName<'a> {
 /// The partitions by their worst symptom, from the most to the least severe.
 #[derive(Default)]
 struct SymptomGroups<'a> {
+    /// There is no leader, and a node that is down may have all records.
     leaderless: SymptomGroup<'a>,
+    /// There is no leader, and no node can bring the missing records.
+    incomplete: SymptomGroup<'a>,
     /// The ISR is below its minimum size.
     rejecting_writes: SymptomGroup<'a>,
     /// A replica is outside the ISR, and no reassignment is adding it.
@@ -51,8 +54,16 @@ pub fn examine(health: &ClusterHealth, findings: &mut Vec<Finding>) {
             groups.add(metadata, &topic.spec, partition_number, partition);
         }
     }
-    let SymptomGroups { leaderless, rejecting_writes, out_of_sync, moving, lacking_replicas } = groups;
+    let SymptomGroups { leaderless, incomplete, rejecting_writes, out_of_sync, moving, lacking_replicas } =
+        groups;
     findings.extend(explain_leaderless(health, metadata, &leaderless));
+    if let Some(topic) = incomplete.first_topic() {
+        let message = format!(
+            "{} cannot be read or written, because no replica has all records",
+            incomplete.describe_partitions()
+        );
+        findings.push(Finding::problem("partitions_leaderless", message, describe_unclean_election(topic)));
+    }
     if let Some(topic) = rejecting_writes.first_topic() {
         let message = format!(
             "{} cannot be written, with fewer replicas in sync than `min_in_sync`",
@@ -122,12 +133,6 @@ fn explain_leaderless(
     leaderless: &SymptomGroup<'_>,
 ) -> Option<Finding> {
     let topic = leaderless.first_topic()?;
-    let unclean_election = format!("`topic elect {topic} --unsafe`, which loses records");
-    if leaderless.awaited_nodes.is_empty() {
-        let partitions = leaderless.describe_partitions();
-        let message = format!("{partitions} cannot be read or written, because no replica has all records");
-        return Some(Finding::problem("partitions_leaderless", message, unclean_election));
-    }
     let message = format!(
         "{} cannot be read or written without {}",
         leaderless.describe_partitions(),
@@ -136,7 +141,7 @@ fn explain_leaderless(
     let is_replicated =
         metadata.topic_named(topic).is_some_and(|(_, topic_metadata)| topic_metadata.spec.replicas > 1);
     let last_resort = if is_replicated {
-        unclean_election
+        describe_unclean_election(topic)
     } else {
         format!(
             "save the other partitions with `consume {topic} --partition N`, and run `topic delete {topic}`, because it has no other replica"
@@ -151,6 +156,10 @@ fn explain_leaderless(
         format!("a removed node cannot return, so {last_resort}")
     };
     Some(Finding::problem("partitions_leaderless", message, next_step))
+}
+
+fn describe_unclean_election(topic: &str) -> String {
+    format!("`topic elect {topic} --unsafe`, which loses records")
 }
 
 impl<'a> SymptomGroups<'a> {
@@ -177,7 +186,7 @@ impl<'a> SymptomGroups<'a> {
             } else {
                 awaited_nodes = complete_replicas;
             }
-            &mut self.leaderless
+            if awaited_nodes.is_empty() { &mut self.incomplete } else { &mut self.leaderless }
         } else if partition.in_sync.len() < partition.min_in_sync(topic.min_in_sync) {
             &mut self.rejecting_writes
         } else if awaited_nodes.iter().any(|node| !is_being_added(node)) {
