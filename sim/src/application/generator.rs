@@ -17,7 +17,7 @@
 //! after a *takeover*: the time at which a host that was idle becomes busy.
 //!
 //! A restart also repairs: it ends a hang, and rebuilds a stale cache. So some seeds terminate no process, and others only the
-//! processes of one host.
+//! processes of one host. The latter still fill the disks of all nodes, which usually survive that.
 //!
 //! Times are in milliseconds of plan time. The plan stores one [`Window`], with a start and an end, for each host of a fault.
 
@@ -265,7 +265,9 @@ impl FaultGenerator {
             vec![first_victim]
         } else if kind == FaultKind::DiskFills {
             // Clients do not notice one full disk, so the disks of all voters fill.
-            consecutive_hosts(first_victim, voter_count, voter_count)
+            let mut victims = consecutive_hosts(first_victim, voter_count, voter_count);
+            victims.extend((first_victim > voter_count).then_some(first_victim));
+            victims
         } else if is_outage || (!is_pause && self.rng.chance(1, 4)) {
             let majority = voter_count / 2 + 1;
             consecutive_hosts(first_victim, majority, voter_count)
@@ -509,15 +511,28 @@ mod tests {
         assert_eq!(kinds, PRIMARY_KINDS.into_iter().chain(SECONDARY_KINDS).collect());
     }
 
-    #[test]
-    fn a_third_of_the_seeds_pause_the_busy_host_for_longer_than_a_lease() {
-        let targets = Targets {
+    fn three_nodes_and_a_busy_host() -> Targets {
+        Targets {
             host_count: 9,
             node_count: 3,
             busy_hosts: vec![7],
             resource_callers: Vec::new(),
             has_changed_files: false,
+        }
+    }
+
+    #[test]
+    fn the_disk_of_a_host_without_a_node_can_stay_full_for_long() {
+        let targets = three_nodes_and_a_busy_host();
+        let is_hit = |window: &Window| {
+            window.fault == Fault::FullDisk { node: 7 } && window.ends - window.begins >= RETRY_EXHAUSTION_MS
         };
+        assert!((0..100).any(|seed| plan_of(seed, &targets, 0..60_000).faults.iter().any(is_hit)));
+    }
+
+    #[test]
+    fn a_third_of_the_seeds_pause_the_busy_host_for_longer_than_a_lease() {
+        let targets = three_nodes_and_a_busy_host();
         let is_hit = |window: &Window| {
             window.fault == Fault::Pause { node: 7 } && window.ends - window.begins >= 12_000
         };
@@ -528,13 +543,7 @@ mod tests {
     /// The first fault does not depend on what the application does, so every test of a minute meets this one.
     #[test]
     fn a_default_seed_begins_by_filling_the_disks_of_all_nodes() {
-        let targets = Targets {
-            host_count: 5,
-            node_count: 3,
-            busy_hosts: vec![4],
-            resource_callers: Vec::new(),
-            has_changed_files: false,
-        };
+        let targets = three_nodes_and_a_busy_host();
         let fills_all_disks = |seed| {
             let is_long_fill = |window: &&Window| {
                 window.fault.kind() == FaultKind::DiskFills
