@@ -25,7 +25,8 @@
 //! a timeout, each campaign would be overtaken by the next. So a node without a leader does not campaign while its term
 //! or vote is being written, nor for two to four times as long afterwards. A candidate asks for votes only after its sync, and
 //! a node that campaigns meanwhile splits the vote. So after a failed election, a node that grants a pre-vote waits for two
-//! more syncs. It does that only once, or a candidate that cannot win would keep all others from campaigning.
+//! more syncs. It does that only once, or a candidate that cannot win would keep all others from campaigning. A node grants
+//! no pre-vote while its vote is being written, because that election is still open.
 //!
 //! *Leadership transfers.* raft-rs abandons a transfer after the shortest timeout, even if the successor is campaigning by
 //! then. The leader would append again, so the successor would depose it, and yet lose the election. So if the

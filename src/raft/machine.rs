@@ -290,6 +290,14 @@ impl Raft {
             // This node is too far behind to take over. The leader's transfer times out.
             return;
         }
+        let is_syncing_vote = self.pending_vote_write.is_some() && self.raw.raft.vote != raft::INVALID_ID;
+        if is_syncing_vote
+            && matches!(message.body, Body::PreVote(_))
+            && message.term.value() > self.raw.raft.term
+        {
+            // The grant would leave together with the vote, and its receiver would depose the leader that the vote elects.
+            return;
+        }
         self.no_vote_promise.renew_on_read_request(self.now, self.raw.raft.term, &message);
         self.adopt_follower_commit(&message);
         self.step_peer_message(from, message);

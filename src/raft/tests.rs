@@ -338,3 +338,28 @@ fn voter_with_a_slow_disk_waits_for_the_candidate_of_one_pre_vote() {
     assert_eq!(delayed_campaign_time, granted_at + 2 * sync_time);
     assert_eq!(campaign_time(&[granted_at, granted_at + sync_time]), delayed_campaign_time);
 }
+
+#[test]
+fn voter_grants_no_pre_vote_until_its_vote_is_durable() {
+    let mut raft = follower(1, BIRTH.index);
+    let ballot = Ballot { last: BIRTH, commit: BIRTH, transfer: false };
+    let now = Instant::ORIGIN + Duration::from_secs(1);
+    let ask = |raft: &mut Raft, from, term, body| {
+        raft.handle(now, Input::Message { from: node(from), message: Message { to: node(1), term, body } });
+    };
+    let has_grant = |outputs: Vec<Output>| {
+        outputs.iter().any(|output| {
+            matches!(output, Output::Send { message: Message { body: Body::PreVoteResponse(verdict), .. }, .. } if verdict.granted)
+        })
+    };
+    ask(&mut raft, 2, TERM, Body::Vote(ballot));
+    let write = core::iter::from_fn(|| raft.poll())
+        .find_map(|output| if let Output::Persist(write) = output { Some(write.number) } else { None });
+
+    ask(&mut raft, 3, TERM.next(), Body::PreVote(ballot));
+    raft.handle(now, Input::Persisted(write.unwrap()));
+    assert!(!has_grant(drain(&mut raft)));
+
+    ask(&mut raft, 3, TERM.next(), Body::PreVote(ballot));
+    assert!(has_grant(drain(&mut raft)));
+}
