@@ -39,6 +39,8 @@ pub struct AccessControl {
     requested_changes: Vec<Change>,
     /// Highest index that any node has committed.
     cluster_commit_index: LogIndex,
+    /// Last index in the log of the survivor of the latest recovery. The survivor commits these entries again.
+    recovered_log_end: LogIndex,
     /// The client that has opened each session. The ID of a session is the index of the entry that opened it.
     session_owners: SortedMap<LogIndex, Principal>,
     /// The tenant that has proposed the committed command at each index.
@@ -134,17 +136,22 @@ impl AccessControl {
         process.applied_index = applied_index;
     }
 
-    /// Handles a forced recovery: the cluster continues with the policy on the disk of the only survivor.
-    pub fn on_recovery(&mut self, durable: &Durable) {
+    /// Handles a forced recovery: the cluster continues with the policy on the disk of the only survivor. Checks the commands in
+    /// its log, which may differ from the committed one.
+    pub fn on_recovery(&mut self, durable: &Durable) -> Verdict {
         let snapshot_index = durable.snapshot.as_ref().map(|snapshot| snapshot.at.index).unwrap_or_default();
         let mut model = self.policy_at(snapshot_index).model;
+        let mut verdict = Ok(());
         for entry in &durable.entries {
-            if let Some(command) = entry.command()
-                && let Some(change) = Change::in_entry(command)
-            {
+            let Some(command) = entry.command() else { continue };
+            if let Some(change) = Change::in_entry(command) {
                 model.apply(&change);
             }
+            if !self.has_missed_entry {
+                verdict = verdict.and_then(|()| check_command(entry.at.index, command, &model));
+            }
         }
+        self.recovered_log_end = durable.entries.last().map_or(snapshot_index, |entry| entry.at.index);
         // The policy is appended to the history, which must stay: a later restore may use a backup from before this recovery.
         self.cluster_commit_index = self.cluster_commit_index.next();
         self.policy_history.insert(
@@ -153,6 +160,7 @@ impl AccessControl {
         );
         self.session_owners = Default::default();
         self.unconfirmed_successes = Default::default();
+        verdict
     }
 
     /// Returns the policy after the entry at an index. The initial policy allows everything.
@@ -352,26 +360,20 @@ impl AccessControl {
             return Ok(());
         }
         let Some(Content::Command(entry)) = content else { return Ok(()) };
-        if let Some(change) = Change::in_entry(entry) {
+        let is_new_entry = index > self.recovered_log_end;
+        if is_new_entry && let Some(change) = Change::in_entry(entry) {
             self.record_policy_change(index, &change);
         }
         let Some(caller) = caller_in(entry) else { return self.check_committed_successes() };
-        let is_tenant = caller.name().is_some_and(|name| name != PROGRAMS_CLIENT_NAME);
         match command_in(entry) {
             // An entry with a caller and without a command opens a session.
             None => {
                 self.session_owners.insert(index, caller);
             }
-            Some((_ticket, command)) if is_tenant => {
+            Some(_) if is_tenant(&caller) => {
                 self.tenant_proposers.insert(index, caller);
-                let certificate = None;
-                let sender = Sender::new(caller, certificate);
-                let model = self.policy_at(index).model;
-                if let Some(reason) = model.denial_reason(&sender, &permissions_for_command(command)) {
-                    return violated(
-                        Rule::Access,
-                        format!("the command at index {index} is committed, although {reason}"),
-                    );
+                if is_new_entry {
+                    check_command(index, entry, &self.policy_at(index).model)?;
                 }
             }
             Some(_) => {}
@@ -416,6 +418,23 @@ impl AccessControl {
             }
         }
         Ok(())
+    }
+}
+
+fn is_tenant(caller: &Principal) -> bool {
+    caller.name().is_some_and(|name| name != PROGRAMS_CLIENT_NAME)
+}
+
+/// Checks that the policy at the index of an entry permits it, if it is the command of a tenant.
+fn check_command(index: LogIndex, entry: &[u8], model: &PolicyModel) -> Verdict {
+    let Some(tenant) = caller_in(entry).filter(is_tenant) else { return Ok(()) };
+    let Some((_ticket, command)) = command_in(entry) else { return Ok(()) };
+    let certificate = None;
+    match model.denial_reason(&Sender::new(tenant, certificate), &permissions_for_command(command)) {
+        Some(reason) => {
+            violated(Rule::Access, format!("the command at index {index} is committed, although {reason}"))
+        }
+        None => Ok(()),
     }
 }
 

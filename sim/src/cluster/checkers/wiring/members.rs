@@ -119,7 +119,8 @@ impl Checkers {
         self.session_ids.on_recovery();
         self.fencing_tokens.on_recovery();
         self.replayed_log.on_forced_recovery();
-        self.access.on_recovery(&survivor_state.durable);
+        let verdict = self.access.on_recovery(&survivor_state.durable);
+        self.record_verdict(verdict);
         self.survivor_metadata.on_recovery(node, &survivor_state.holdings);
         if let Some(coordination) = &mut self.coordination {
             coordination.on_forced_recovery(
