@@ -153,7 +153,7 @@ impl Connections {
         stream_kind: StreamKind,
     ) -> Result<RequestStream, Failure> {
         let slot = Arc::clone(lock(&self.slots).entry(address.clone()).or_default());
-        let requested_at = Instant::now();
+        let mut requested_at = Instant::now();
         let generation = self.certificate_generation.get();
         let not_connected_failure = |_elapsed| Failure::NotSent(self.not_connected_reason(address));
         let failed_dial = {
@@ -162,8 +162,10 @@ impl Connections {
             node_connection.failed_dial()
         };
         if let Some(failed_dial) = failed_dial
-            && let Some(refusal) = failed_dial.into_certificate_refusal(generation, requested_at)
+            && let Some(refusal) = failed_dial.into_certificate_refusal(generation)
         {
+            // Even if that dial has only just ended, it began before this request, and so perhaps before a reinstatement.
+            requested_at = Instant::now();
             self.reload_refused_certificate(generation).await?;
             // A new certificate ends the wait for the next dial.
             let certificate_replaced = self
@@ -199,7 +201,7 @@ impl Connections {
                 Err(_) => self.last_failed_dial(address),
             };
             if let Some(failed_dial) = failed_dial
-                && let Some(refusal) = failed_dial.into_certificate_refusal(generation, now)
+                && let Some(refusal) = failed_dial.into_certificate_refusal(generation)
                 && now < refusal.redial_at + REFUSAL_GRACE
             {
                 refusal_reasons.insert(address.clone(), refusal.error.reason);

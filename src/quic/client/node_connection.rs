@@ -104,14 +104,10 @@ pub(super) struct CertificateRefusal {
 }
 
 impl FailedDial {
-    /// Returns the refusal, if the node has refused this generation of the certificate in a dial that had ended by `as_of`.
-    pub(super) fn into_certificate_refusal(
-        self,
-        certificate_generation: u64,
-        as_of: Instant,
-    ) -> Option<CertificateRefusal> {
+    /// Returns the refusal, if the node has refused this generation of the certificate.
+    pub(super) fn into_certificate_refusal(self, certificate_generation: u64) -> Option<CertificateRefusal> {
         let is_same_certificate = self.certificate_generation == certificate_generation;
-        if self.error.is_rejected && is_same_certificate && self.ended_at <= as_of {
+        if self.error.is_rejected && is_same_certificate {
             Some(CertificateRefusal { redial_at: self.ended_at + REDIAL_DELAY, error: self.error })
         } else {
             None
