@@ -290,11 +290,9 @@ impl Raft {
             // This node is too far behind to take over. The leader's transfer times out.
             return;
         }
-        let is_syncing_vote = self.pending_vote_write.is_some() && self.raw.raft.vote != raft::INVALID_ID;
-        if is_syncing_vote
-            && matches!(message.body, Body::PreVote(_))
-            && message.term.value() > self.raw.raft.term
-        {
+        let is_new_pre_vote =
+            matches!(message.body, Body::PreVote(_)) && message.term.value() > self.raw.raft.term;
+        if is_new_pre_vote && self.is_syncing_vote() {
             // The grant would leave together with the vote, and its receiver would depose the leader that the vote elects.
             return;
         }

@@ -216,9 +216,19 @@ impl Raft {
         let raft = &self.raw.raft;
         let has_writes =
             !raft.raft_log.unstable_entries().is_empty() || raft.raft_log.unstable_snapshot().is_some();
-        let has_term_or_vote_changed =
-            self.term_and_vote != TermAndVote { term: Term::new(raft.term), vote: NodeId::new(raft.vote) };
-        has_writes || has_term_or_vote_changed || !raft.msgs.is_empty() || !raft.read_states.is_empty()
+        has_writes || self.has_term_or_vote_changed() || !raft.msgs.is_empty() || !raft.read_states.is_empty()
+    }
+
+    /// Returns whether this node has voted in its term, and the vote is not durable yet.
+    pub(super) fn is_syncing_vote(&self) -> bool {
+        let has_voted = self.raw.raft.vote != raft::INVALID_ID;
+        has_voted && (self.pending_vote_write.is_some() || self.has_term_or_vote_changed())
+    }
+
+    /// Returns whether the term or the vote differs from that of the last `Ready`.
+    fn has_term_or_vote_changed(&self) -> bool {
+        let raft = &self.raw.raft;
+        self.term_and_vote != TermAndVote { term: Term::new(raft.term), vote: NodeId::new(raft.vote) }
     }
 
     /// Returns whether this step has done enough work for committed entries, and more of them are left.

@@ -353,9 +353,10 @@ fn voter_grants_no_pre_vote_until_its_vote_is_durable() {
         })
     };
     ask(&mut raft, 2, TERM, Body::Vote(ballot));
+    // One pre-vote arrives in the same batch as the vote, and one during its write.
+    ask(&mut raft, 3, TERM.next(), Body::PreVote(ballot));
     let write = core::iter::from_fn(|| raft.poll())
         .find_map(|output| if let Output::Persist(write) = output { Some(write.number) } else { None });
-
     ask(&mut raft, 3, TERM.next(), Body::PreVote(ballot));
     raft.handle(now, Input::Persisted(write.unwrap()));
     assert!(!has_grant(drain(&mut raft)));
