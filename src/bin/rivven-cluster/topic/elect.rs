@@ -57,8 +57,12 @@ pub async fn elect(options: &Options) -> Result<(), Failure> {
     client.close();
     result?;
     if plan.without_candidate_count > 0 {
+        let next_step = match options.node {
+            Some(_) => "choose another node, or leave out --node",
+            None => "start a node that has a replica, or see `health`",
+        };
         return Err(Failure(format!(
-            "{} still without a leader; start a node that has a replica, or see `health`",
+            "{} still without a leader; {next_step}",
             counted_with_verb(plan.without_candidate_count, "partition")
         )));
     }
@@ -93,7 +97,13 @@ fn plan_elections(metadata: &Metadata, options: &Options) -> Result<Plan, Failur
             continue;
         }
         let Some(leader) = choose_leader(metadata, partition, requested_leader) else {
-            println!("partition {number}: none of the replicas {} can lead", format_ids(&partition.replicas));
+            let replicas = format_ids(&partition.replicas);
+            match requested_leader {
+                Some(node) => println!(
+                    "partition {number}: node {node} is not an active one of the replicas {replicas}"
+                ),
+                None => println!("partition {number}: none of the replicas {replicas} can lead"),
+            }
             plan.without_candidate_count += 1;
             continue;
         };
