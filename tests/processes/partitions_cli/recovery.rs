@@ -112,9 +112,11 @@ fn partitions_that_lack_a_leader_for_different_reasons_get_separate_advice() {
     assert!(advice.contains("next: `topic elect early --unsafe`"), "{advice}");
     assert!(advice.contains("`topic delete late`") && !advice.contains("`topic delete early`"), "{advice}");
 
-    for (selection, reason) in
-        [(&["late"][..], "still without a leader"), (&["early", "--partition", "3"], "has no partition 3")]
-    {
+    for (selection, reason) in [
+        (&["late"][..], "still without a leader"),
+        (&["early", "--node", "4"], "leave out --node"),
+        (&["early", "--partition", "3"], "has no partition 3"),
+    ] {
         let failed = nodes.operate(&[&["topic", "elect", "--unsafe", "--yes"], selection].concat(), 1);
         assert_eq!(failed.status.code(), Some(1));
         assert!(text(&failed.stderr).contains(reason), "{}", text(&failed.stderr));
