@@ -28,6 +28,9 @@
 //! more syncs. It does that only once, or a candidate that cannot win would keep all others from campaigning. A node grants
 //! no pre-vote while its vote is being written, because that election is still open.
 //!
+//! A candidate with a fast disk learns of a slow voter from a vote that arrives after the campaign. Its next campaigns last
+//! until a quorum has answered. It does not always wait, because a request can also be lost.
+//!
 //! *Leadership transfers.* raft-rs abandons a transfer after the shortest timeout, even if the successor is campaigning by
 //! then. The leader would append again, so the successor would depose it, and yet lose the election. So if the
 //! successor has the whole log, a transfer lasts for twice the shortest timeout. If the successor is also silent, it may be
@@ -73,6 +76,10 @@ struct VoteSync {
     election_grace_until: Instant,
     /// Length of the grace period that the next granted pre-vote begins. It is zero once it was used.
     pre_vote_grace: Duration,
+    /// Time by which a voter with the slowest supported disk has answered a campaign that began with this write.
+    votes_due_at: Instant,
+    /// Whether a vote has arrived after the end of its campaign.
+    has_late_voter: bool,
 }
 
 impl ClockImage {
@@ -178,6 +185,12 @@ impl ElectionClock {
         let jitter_ticks = two_syncs_ticks * ticks_above_min / range_width;
         self.vote_sync.election_grace_until = now + ticks_to_duration(two_syncs_ticks + jitter_ticks);
         self.vote_sync.pre_vote_grace = ticks_to_duration(two_syncs_ticks);
+        self.vote_sync.votes_due_at = now + ticks_to_duration(self.sync_ticks_max() + ticks_above_min);
+    }
+
+    /// Records that a vote of the current term has arrived.
+    pub(super) fn on_vote_received(&mut self, raw: &RawNode<Log>) {
+        self.vote_sync.has_late_voter |= raw.raft.state != StateRole::Candidate;
     }
 
     /// Records that this node has granted a pre-vote, and gives the candidate the time to sync its own vote.
@@ -198,7 +211,10 @@ impl ElectionClock {
             .started_at
             .is_some_and(|started_at| now < started_at + ticks_to_duration(self.sync_ticks_max()));
         let is_leaderless = raw.raft.leader_id == raft::INVALID_ID;
-        is_leaderless && (is_writing || now < self.vote_sync.election_grace_until)
+        let awaits_late_voter = self.vote_sync.has_late_voter
+            && now < self.vote_sync.votes_due_at
+            && is_unanswered_candidate(raw);
+        is_leaderless && (is_writing || awaits_late_voter || now < self.vote_sync.election_grace_until)
     }
 
     /// Records that this leader begins to transfer its leadership.
@@ -384,6 +400,12 @@ pub(super) fn duration_to_ticks(duration: Duration) -> u64 {
 
 fn ticks_to_duration(ticks: u64) -> Duration {
     TICK.saturating_mul(saturating_u32(ticks))
+}
+
+/// Returns whether this node is a candidate whose request was answered by less than a quorum, with a vote or a rejection.
+fn is_unanswered_candidate(raw: &RawNode<Log>) -> bool {
+    let tracker = raw.raft.prs();
+    raw.raft.state == StateRole::Candidate && !tracker.has_quorum(&tracker.votes().keys().copied().collect())
 }
 
 fn soft_state(raw: &RawNode<Log>) -> SoftState {

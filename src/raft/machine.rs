@@ -19,7 +19,7 @@ use super::guard::Refusal;
 use super::io::{Decline, Indexes, Input, Output, Proposal, ReadyNumber, Role, SoftState};
 use super::log::Log;
 use super::membership::Change;
-use super::message::{Body, Entry, Message, Position, Snapshot};
+use super::message::{Body, Entry, Message, Position, Snapshot, Verdict};
 use super::outstanding::OutstandingReadies;
 use super::pending::{PendingSnapshotRecord, TermAndVote};
 use super::promise::Promise;
@@ -295,6 +295,10 @@ impl Raft {
         if is_new_pre_vote && self.is_syncing_vote() {
             // The grant would leave together with the vote, and its receiver would depose the leader that the vote elects.
             return;
+        }
+        let is_vote = matches!(message.body, Body::VoteResponse(Verdict { granted: true, .. }));
+        if is_vote && message.term.value() == self.raw.raft.term {
+            self.clock.on_vote_received(&self.raw);
         }
         self.no_vote_promise.renew_on_read_request(self.now, self.raw.raft.term, &message);
         self.adopt_follower_commit(&message);

@@ -36,7 +36,7 @@ pub(super) struct Group {
     /// The members in the order of their IDs, which begin at 1. A `member_index` is a position in this list.
     pub(super) members: Vec<Member>,
     /// The network, oldest message first.
-    messages_in_flight: Vec<SentMessage>,
+    pub(super) messages_in_flight: Vec<SentMessage>,
     /// The member whose incoming messages are lost; `None` if no member is isolated.
     pub(super) isolated_member_index: Option<usize>,
     /// Leader of each term (Raft §5.2).
@@ -59,9 +59,9 @@ pub(super) struct Group {
 }
 
 #[derive(Clone)]
-struct SentMessage {
-    from: NodeId,
-    message: Message,
+pub(super) struct SentMessage {
+    pub(super) from: NodeId,
+    pub(super) message: Message,
 }
 
 /// The next timer of a member. Timers are ordered by their time.
@@ -204,7 +204,7 @@ impl Group {
         self.deliver(from, message);
     }
 
-    fn deliver(&mut self, from: NodeId, message: Message) {
+    pub(super) fn deliver(&mut self, from: NodeId, message: Message) {
         let recipient_index = member_index_of(message.to);
         if self.isolated_member_index != Some(recipient_index) {
             self.pass_input(recipient_index, Input::Message { from, message });
@@ -213,7 +213,7 @@ impl Group {
     }
 
     /// Completes the oldest write of a disk, and sends the messages that waited for it.
-    fn complete_write(&mut self, member_index: usize) {
+    pub(super) fn complete_write(&mut self, member_index: usize) {
         let member = &mut self.members[member_index];
         let Some(write_number) = member.complete_write() else { return };
         while let Some(held) = member.held_messages.pop_front_if(|held| held.required_write <= write_number) {

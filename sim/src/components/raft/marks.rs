@@ -10,4 +10,5 @@ marks! {
     RejectedMessage "an invalid message was rejected",
     RejectedState "a damaged durable state was rejected",
     Healed "the group committed after the faults",
+    Elected "a bare quorum on uneven disks elected a leader",
 }

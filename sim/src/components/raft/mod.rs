@@ -5,8 +5,10 @@
 //!
 //! Each term has at most one leader, all members apply the same entries, an applied entry is durable on a quorum, a
 //! read sees all applied entries, and each request has one reply. Invalid settings, messages, snapshots and durable
-//! states are rejected, and valid ones are not. After the faults end, the group commits again.
+//! states are rejected, and valid ones are not. After the faults end, the group commits again, and any quorum
+//! elects a leader.
 
+mod bare_quorum;
 mod group;
 mod invalid;
 mod marks;
@@ -58,6 +60,7 @@ fn run(seed: u64, verbose: bool) -> Outcome {
     // After a forged message, Raft does not guarantee progress.
     if !group.has_forged_message {
         group.heal();
+        group.elect_with_bare_quorum();
     }
     Outcome { marks: group.marks.with_unreached(Mark::ALL), ..Outcome::default() }
 }
