@@ -167,12 +167,13 @@ impl Consumer {
     pub async fn delete_before(&mut self, offset: Offset) -> Result<Offset, ConsumeFailure> {
         let client = self.target.manager.client().clone();
         let _write_guard = client.begin_write().await.map_err(PartitionError::from)?;
-        let deadline = client.now() + client.request_timeout();
         // Only the leader against whose log the position was validated may delete. `None` allows any leader.
         let mut validated_epoch = match self.reader.validated_epoch() {
             Some(epoch) => Some(epoch),
             None => self.validate_position().await?,
         };
+        // The validation has its own timeouts, which a slow link extends.
+        let deadline = client.now() + client.request_timeout();
         loop {
             match self.ask_leader_in_epoch(validated_epoch, Question::Delete(offset)).await {
                 // The leader has changed, so validate the position against the log of the new one.

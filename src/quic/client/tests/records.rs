@@ -8,11 +8,11 @@ use std::sync::Arc;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::script::{Cluster, SECOND, batch, consumed, damaged, offsets, record};
+use super::script::{Cluster, SECOND, batch, consumed, damaged, id, offsets, record};
 use crate::base::id::Offset;
 use crate::base::primitives::to_usize;
 use crate::client::{ClientError, PartitionError, StartAt};
-use crate::partition::metadata::Command;
+use crate::partition::metadata::{Command, Election};
 use crate::partition::records::{OpaqueBatch, RecordsError};
 use crate::partition::replica::io::Batch;
 use crate::partition::replica::producers::PRODUCER_SLOTS;
@@ -81,6 +81,27 @@ async fn deletion_is_not_sent_while_the_position_cannot_be_validated() {
     let manager = cluster.answers([consumed(&[]), consumed(&[]), offsets(2, 2)]).manager().await;
     let failure = ConsumeFailure::TooLate(PartitionRequestError::NotAvailable.to_string());
     assert_eq!(manager.delete_records("t", consumer.position().unwrap()).await, Err(failure));
+}
+
+#[tokio::test(start_paused = true)]
+async fn deletion_follows_a_new_leader_after_a_slow_validation() {
+    let cluster = Cluster::at_level(6);
+    let mut consumer = consumer(cluster.answers([consumed(&[batch(0, 2)])])).await;
+    consumer.next().await.unwrap();
+    // The backoffs after these refusals take seven of the ten seconds. The old leader never answers the deletion.
+    let refusals = core::iter::repeat_n(Err(PartitionRequestError::NotAvailable), 11);
+    let manager = cluster.answers(refusals.chain([consumed(&[batch(0, 2)])])).manager().await;
+    let change_leader = async {
+        sleep(12 * SECOND).await;
+        let partition = consumer.position().unwrap().partition();
+        let epoch = manager.with_metadata(|metadata| metadata.partition(partition).unwrap().epoch);
+        cluster.apply(&Command::ElectLeader { partition, epoch, election: Election::Designated(id(2)) });
+        cluster.answers([consumed(&[batch(0, 2)]), offsets(2, 2)]);
+        manager.refresh().await.unwrap();
+    };
+    let (log_start, ()) =
+        tokio::join!(manager.delete_records("t", consumer.position().unwrap()), change_leader);
+    assert_eq!(log_start, Ok(Offset::new(2)));
 }
 
 #[tokio::test(start_paused = true)]
