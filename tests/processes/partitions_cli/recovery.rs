@@ -113,13 +113,15 @@ fn partitions_that_lack_a_leader_for_different_reasons_get_separate_advice() {
     assert!(advice.contains("`topic delete late`") && !advice.contains("`topic delete early`"), "{advice}");
 
     for (selection, reason) in [
-        (&["late"][..], "still without a leader"),
-        (&["early", "--node", "4"], "leave out --node"),
+        (&["late"][..], "start a node that has one (5)"),
+        (&["late", "--node", "5"], "node 5 has a replica, but is not active"),
+        (&["late", "--node", "4"], "node 4 has no replica"),
         (&["early", "--partition", "3"], "has no partition 3"),
     ] {
         let failed = nodes.operate(&[&["topic", "elect", "--unsafe", "--yes"], selection].concat(), 1);
         assert_eq!(failed.status.code(), Some(1));
-        assert!(text(&failed.stderr).contains(reason), "{}", text(&failed.stderr));
+        let output = text(&failed.stdout) + &text(&failed.stderr);
+        assert!(output.contains(reason), "{output}");
     }
 }
 

@@ -57,12 +57,8 @@ pub async fn elect(options: &Options) -> Result<(), Failure> {
     client.close();
     result?;
     if plan.without_candidate_count > 0 {
-        let next_step = match options.node {
-            Some(_) => "choose another node, or leave out --node",
-            None => "start a node that has a replica, or see `health`",
-        };
         return Err(Failure(format!(
-            "{} still without a leader; {next_step}",
+            "{} still without a leader; see `health`",
             counted_with_verb(plan.without_candidate_count, "partition")
         )));
     }
@@ -99,10 +95,17 @@ fn plan_elections(metadata: &Metadata, options: &Options) -> Result<Plan, Failur
         let Some(leader) = choose_leader(metadata, partition, requested_leader) else {
             let replicas = format_ids(&partition.replicas);
             match requested_leader {
-                Some(node) => println!(
-                    "partition {number}: node {node} is not an active one of the replicas {replicas}"
+                Some(node) if partition.replicas.contains(&node) => {
+                    println!("partition {number}: node {node} has a replica, but is not active; start it");
+                }
+                Some(node) => {
+                    println!(
+                        "partition {number}: node {node} has no replica; choose a node that has one ({replicas})"
+                    );
+                }
+                None => println!(
+                    "partition {number}: no replica is active; start a node that has one ({replicas})"
                 ),
-                None => println!("partition {number}: none of the replicas {replicas} can lead"),
             }
             plan.without_candidate_count += 1;
             continue;
