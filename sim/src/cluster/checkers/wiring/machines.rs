@@ -6,7 +6,7 @@
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::kv::SYSTEM_KEYS;
 use rivven_cluster::ledger::ClusterState;
-use rivven_cluster::node::{Durable, Node};
+use rivven_cluster::node::{Durable, Halt, Node};
 use rivven_cluster::raft::Snapshot;
 use rivven_cluster::state_machine::StateMachine;
 
@@ -181,6 +181,8 @@ impl Checkers {
     pub(crate) fn check_journal_size<M: StateMachine>(&mut self, node: u64, process: &Node<M>) {
         if let Some(database) = process.state_machine().stored()
             && !process.lacks_state()
+            // The write that has failed may be that of a trim.
+            && !matches!(process.halted(), Some(Halt::DatabaseFailed { .. }))
             && let Some(excess_bytes) = database.excess_journal_bytes()
         {
             let verdict = resources::check_journal(node, excess_bytes, process.health().state_bytes_sent);
