@@ -22,8 +22,8 @@ use crate::kit::runtime::{MILLISECOND, SECOND};
 
 /// Length of a slot, and so the longest time for which a message waits behind those of lower lanes.
 const SLOT_DURATION: u64 = 8 * MILLISECOND;
-/// Longest time for which the acknowledgment of a single batch waits behind records.
-const ACKNOWLEDGMENT_WAIT_MAX: u64 = SECOND;
+/// Longest time for which a reply without records waits behind the records of other streams.
+const SHORT_REPLY_WAIT_MAX: u64 = SECOND;
 /// Maximum number of messages in the queue of a lane, as in the QUIC transport.
 const LANE_MESSAGES_MAX: usize = 1024;
 /// Bytes that framing and packet headers add to a message.
@@ -256,18 +256,30 @@ impl Link {
 
     /// Returns the lane in which a message waits.
     ///
-    /// QUIC carries the reads of consumers and backups on other streams than the acknowledgments for producers, so a backlog
-    /// of reads can delay an acknowledgment, but cannot block it.
+    /// QUIC carries the reads of consumers and backups on other streams than the acknowledgments for producers, and each client
+    /// has its own connection. So a backlog of reads can delay an acknowledgment or another client's short reply, but cannot
+    /// block it.
     fn effective_lane(&self, message: &LinkMessage) -> Lane {
-        let LinkMessage::Reply(_, reply) = message else { return message.lane() };
+        let LinkMessage::Reply(attempt, reply) = message else { return message.lane() };
+        if message.lane() != Lane::Records || self.backlog_time(Lane::Records) <= SHORT_REPLY_WAIT_MAX {
+            return message.lane();
+        }
         let is_acknowledgment = partition_responses_in(reply)
             .iter()
             .any(|(_tag, answer)| matches!(answer, Some(Answer::Produced { .. })));
-        if is_acknowledgment && self.backlog_time(Lane::Records) > ACKNOWLEDGMENT_WAIT_MAX {
-            // This lane has the next higher priority, so the acknowledgment overtakes the records.
+        let is_short = message.payload_chunks().is_empty();
+        if is_acknowledgment || (is_short && !self.has_records_for(attempt.client)) {
+            // This lane has the next higher priority, so the reply overtakes the records.
             return Lane::Log;
         }
-        message.lane()
+        Lane::Records
+    }
+
+    /// Returns whether a reply to `client` waits in the lane of the records.
+    fn has_records_for(&self, client: u64) -> bool {
+        self.queues_by_lane.get(&Lane::Records).into_iter().flatten().any(
+            |queued| matches!(&queued.message, LinkMessage::Reply(attempt, _) if attempt.client == client),
+        )
     }
 
     /// Returns the time that the waiting messages of a lane take to transmit.
