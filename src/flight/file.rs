@@ -25,7 +25,7 @@ use crate::base::primitives::to_u64;
 use crate::node::Image;
 
 /// Version of the file format. It changes whenever the layout of a node's internal state changes.
-pub const FLIGHT_FORMAT: u32 = 16;
+pub const FLIGHT_FORMAT: u32 = 17;
 
 const MAGIC: &[u8; 8] = b"RVFLIGHT";
 /// Version of this release.
