@@ -252,6 +252,11 @@ impl Gate {
         self.must_write = true;
     }
 
+    /// Writes a new commit index now. Without this, it waits until the batch must be written for another reason.
+    pub(super) fn write_commit_index(&mut self) {
+        self.must_write |= self.open_batch.hard_state.is_some();
+    }
+
     /// Returns whether the open batch must be written and no other is in flight.
     pub(super) fn is_write_due(&self) -> bool {
         self.must_write && self.in_flight.is_none()
@@ -279,11 +284,9 @@ impl Gate {
     }
 
     /// Returns a message that may leave at once, or holds it until the latest hard state, with its commit index, is durable.
-    ///
-    /// This forces a write. Without it, a new commit index would wait until the batch must be written for another reason.
     pub(super) fn pass_or_hold_for_commit(&mut self, outbound: OutboundMessage) -> Option<OutboundMessage> {
+        self.write_commit_index();
         let batch_id = if self.open_batch.hard_state.is_some() {
-            self.must_write = true;
             self.open_batch.id
         } else if let Some(in_flight) = &self.in_flight {
             in_flight.id

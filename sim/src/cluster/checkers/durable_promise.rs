@@ -9,7 +9,7 @@
 use rivven_cluster::id::{LogIndex, NodeId, Term, WriteId};
 use rivven_cluster::node::{Durable, WriteBatch};
 use rivven_cluster::partition::log::Logs;
-use rivven_cluster::raft::{BIRTH, Body, Entry, Message, Position, Snapshot};
+use rivven_cluster::raft::{BIRTH, Body, Content, Entry, Message, Position, Snapshot};
 use rivven_cluster::sorted_map::SortedMap;
 
 use super::{Rule, Verdict, violated};
@@ -91,6 +91,19 @@ impl DurablePromise {
         }
         disk.durable.apply(&batch);
         Some(batch)
+    }
+
+    /// Checks that `node` would restart with the membership that it has applied, unless it is still writing.
+    pub fn check_membership(&self, node: u64, applied_index: LogIndex) -> Verdict {
+        let Some(Disk { durable, in_flight: None, .. }) = self.disks.get(&node) else { return Ok(()) };
+        let mut uncommitted =
+            durable.entries.iter().rev().take_while(|entry| entry.at.index > durable.hard_state.commit);
+        let is_applied_change =
+            |entry: &&Entry| entry.at.index <= applied_index && matches!(entry.content, Content::Change(_));
+        let Some(change) = uncommitted.find(is_applied_change) else { return Ok(()) };
+        let description =
+            format!("a restart of node {node} would undo the membership change at {:?}", change.at);
+        violated(Rule::DurablePromise, description)
     }
 
     /// Checks the state that `node` has recovered from its disk at a start.

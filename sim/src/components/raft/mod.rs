@@ -5,7 +5,7 @@
 //!
 //! Each term has at most one leader, all members apply the same entries, an applied entry is durable on a quorum, a
 //! read sees all applied entries, and each request has one reply. Invalid settings, messages, snapshots and durable
-//! states are rejected, and valid ones are not. After the faults end, the group commits again, and any quorum
+//! states are rejected, and valid ones are not. After the faults end, the group commits again, and a bare quorum
 //! elects a leader.
 
 mod bare_quorum;

@@ -3,6 +3,7 @@
 //! A *foreign* node belongs to a second cluster, and is not checked. A node *quarantines* a damaged store: it moves the
 //! files aside, and starts with an empty one.
 
+use rivven_cluster::id::LogIndex;
 use rivven_cluster::node::Durable;
 
 use crate::cluster::checkers::Checkers;
@@ -110,6 +111,13 @@ impl Checkers {
     /// Returns whether the disk of `node` may have lost or changed data without an error.
     pub fn is_damaged(&self, node: u64) -> bool {
         self.damaged_nodes.contains(&node)
+    }
+
+    /// Checks that the disk of a running node has its membership.
+    pub(crate) fn check_durable_membership(&mut self, node: u64, applied_index: LogIndex) {
+        if !self.split_brain.is_foreign(node) {
+            self.record_verdict(self.durable_promises.check_membership(node, applied_index));
+        }
     }
 
     /// Checks the size of the data directory of an idle node.
