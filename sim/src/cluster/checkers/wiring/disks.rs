@@ -3,8 +3,8 @@
 //! A *foreign* node belongs to a second cluster, and is not checked. A node *quarantines* a damaged store: it moves the
 //! files aside, and starts with an empty one.
 
-use rivven_cluster::id::LogIndex;
-use rivven_cluster::node::Durable;
+use rivven_cluster::node::{Durable, Node};
+use rivven_cluster::state_machine::StateMachine;
 
 use crate::cluster::checkers::Checkers;
 use crate::cluster::checkers::exemptions::Exemption;
@@ -114,9 +114,12 @@ impl Checkers {
     }
 
     /// Checks that the disk of a running node has its membership.
-    pub(crate) fn check_durable_membership(&mut self, node: u64, applied_index: LogIndex) {
-        if !self.split_brain.is_foreign(node) {
-            self.record_verdict(self.durable_promises.check_membership(node, applied_index));
+    pub(crate) fn check_durable_membership<M: StateMachine>(&mut self, node: u64, process: &Node<M>) {
+        if process.halted().is_none()
+            && !self.split_brain.is_foreign(node)
+            && let Some(indexes) = process.indexes()
+        {
+            self.record_verdict(self.durable_promises.check_membership(node, indexes.applied));
         }
     }
 

@@ -163,13 +163,8 @@ impl<A: Application> World<A> {
         if is_first_check_in_second && self.has_state_on_disk {
             self.checkers.check_journal_size(node_id, running_node);
         }
-        if is_first_check_in_interval
-            && running_node.halted().is_none()
-            && let Some(indexes) = running_node.indexes()
-        {
-            self.checkers.check_durable_membership(node_id, indexes.applied);
-        }
         if is_first_check_in_interval || running_node.halted().is_some() {
+            self.checkers.check_durable_membership(node_id, running_node);
             self.checkers.check_readiness(node_id, running_node);
         }
     }
