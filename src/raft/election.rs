@@ -29,7 +29,8 @@
 //! no pre-vote while its vote is being written, because that election is still open.
 //!
 //! A candidate with a fast disk learns of a slow voter from a vote that arrives after the campaign. Its next campaigns last
-//! until a quorum has answered. It does not always wait, because a request can also be lost.
+//! until a quorum has answered, or the slowest supported sync is over. Without a late vote it does not wait, because its
+//! request may have been lost.
 //!
 //! *Leadership transfers.* raft-rs abandons a transfer after the shortest timeout, even if the successor is campaigning by
 //! then. The leader would append again, so the successor would depose it, and yet lose the election. So if the

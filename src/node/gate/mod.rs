@@ -10,7 +10,7 @@
 //!
 //! `n` numbers Raft's `Ready`s, each of which is a set of writes. A `Ready` that needs no sync, because only the commit index
 //! has moved, forces no write and goes out with the next batch. It promises nothing, so it counts as durable as soon as all
-//! earlier ones are.
+//! earlier ones are. The node forces a write if the commit index covers a membership change.
 //!
 //! The first batch holds the boot number, which counts the starts of the node. Until it is durable, no message leaves at all.
 //!

@@ -162,7 +162,7 @@ impl Core<'_> {
 
     /// Raft -> links and parts: handles a change of the membership, and notifies removed nodes.
     pub(super) fn on_membership_change(&mut self, membership: Membership) {
-        // A restart applies only the changes below the durable commit index. The former voters may no longer have a quorum.
+        // A restart applies only the changes up to the durable commit index. The former voters may no longer have a quorum.
         self.cx.gate.write_commit_index();
         // A removed voter remains a member until the joint configuration has ended.
         for node in membership.removed().iter().copied().filter(|node| !membership.contains(*node)) {
